@@ -19,28 +19,28 @@ from prometheus_client.registry import Collector
 from broker.access.context import ForCurrentPrincipal, OnBehalf
 from broker.access.control import AccessControl
 from broker.access.opening import access_control, exposure_warning
-from broker.administration.assembly import administration_of
-from broker.api import SYSTEM, Principal
-from broker.broker import Broker
-from broker.context import BrokerContext
-from broker.forwarding.sdk_forwarder import SdkForwarder
-from broker.gateway.gateway import Gateway
-from broker.health import BrokerHealth
-from broker.http.server import BrokerHttp
+from broker.api.requests import SYSTEM, Principal
 from broker.peers.directory import PeerDirectory
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
-from broker.protocol_handler import HandlerContext, ProtocolHandler
-from broker.replication.sdk_dialer import SdkDialer
-from broker.rpc.administration.balance_calls import GrpcPeer
-from broker.rpc.administration.group_calls import send_offsets
-from broker.rpc.administration.peers import Peers
-from broker.rpc.administration.transaction_calls import send_step
-from broker.rpc.peer_channels import plain_channel, tls_channels
-from broker.rpc.probe import GrpcProbe
-from broker.rpc.queue_links import GrpcStream
-from broker.rpc.server import GrpcHandler
+from broker.protocols.handler import HandlerContext, ProtocolHandler
+from broker.protocols.http.server import BrokerHttp
+from broker.protocols.rpc.administration.balance_calls import GrpcPeer
+from broker.protocols.rpc.administration.group_calls import send_offsets
+from broker.protocols.rpc.administration.peers import Peers
+from broker.protocols.rpc.administration.transaction_calls import send_step
+from broker.protocols.rpc.peer_channels import plain_channel, tls_channels
+from broker.protocols.rpc.probe import GrpcProbe
+from broker.protocols.rpc.queue_links import GrpcStream
+from broker.protocols.rpc.server import GrpcHandler
+from broker.service.administration.assembly import administration_of
+from broker.service.broker import Broker
+from broker.service.context import BrokerContext
+from broker.service.gateway.gateway import Gateway
+from broker.service.health import BrokerHealth
 from broker.settings import BrokerSettings
+from broker.topic.forwarding.sdk_forwarder import SdkForwarder
+from broker.topic.replication.sdk_dialer import SdkDialer
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication

@@ -14,4 +14,4 @@ PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto --python_out=client --mypy_out=client proto/magnetar/entry/*.proto
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto --python_out=. --mypy_out=. proto/broker/protocols/*/*.proto \
-  proto/broker/queues/*.proto proto/broker/mqtt/*.proto
+  proto/broker/cluster/links/*.proto proto/broker/features/mqtt/*.proto

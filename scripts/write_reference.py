@@ -129,9 +129,9 @@ def metrics() -> str:
     """Return the page on the metrics of each process."""
     from bookie.bookkeeper_metrics import BOOKKEEPER_METRICS
     from bookie.metrics import BOOKIE_METRICS
-    from broker.http.metrics import BROKER_METRICS
-    from broker.http.pulsar_metrics import PULSAR_METRICS
-    from broker.http.topic_metrics import TOPIC_METRICS
+    from broker.protocols.http.metrics import BROKER_METRICS
+    from broker.protocols.http.pulsar_metrics import PULSAR_METRICS
+    from broker.protocols.http.topic_metrics import TOPIC_METRICS
     from server.metadata_http import METADATA_METRICS
 
     lines = [

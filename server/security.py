@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from broker.access.opening import access_control, exposure_warning
-from broker.http.credentials import authorize_pages
+from broker.protocols.http.credentials import authorize_pages
 from broker.settings import AccessSettings, LdapSettings, OidcSettings
 from magnetar.enums import AccessControlMode, TlsMode
 from magnetar.errors import InvalidArgument

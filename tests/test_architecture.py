@@ -35,11 +35,11 @@ CORES = [
     "tenants.policies",
     "tenants.resolver",
     "broker.topic.topic",
-    "broker.broker",
-    "broker.forwarding.topic_queues",
-    "broker.forwarding.port",
-    "broker.forwarding.redrive",
-    "broker.pulling.pull_sessions",
+    "broker.service.broker",
+    "broker.topic.forwarding.topic_queues",
+    "broker.topic.forwarding.port",
+    "broker.topic.forwarding.redrive",
+    "broker.topic.pulling.pull_sessions",
 ]
 """Modules that the simulator runs. They must import nothing that it cannot simulate."""
 

@@ -167,9 +167,9 @@ def test_generated_code_is_fresh(tmp_path: Path) -> None:
     for folder in (
         "client/magnetar/wire",
         "client/magnetar/entry",
-        "broker/mqtt",
+        "broker/features/mqtt",
         "broker/protocols",
-        "broker/queues",
+        "broker/cluster/links",
     ):
         if (REPOSITORY / folder).exists():
             ignored = shutil.ignore_patterns("__pycache__")

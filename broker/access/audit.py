@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from broker.api import Principal
+from broker.api.requests import Principal
 
 SHOWN_CHARACTERS: Final = 600
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from broker.access.authenticator import LOG_INTERVAL_S
 from broker.access.rules import Need, Resource
-from broker.api import Principal
+from broker.api.requests import Principal
 from broker.settings import AuthenticationLimits
 from magnetar.authorization import AccessRequest, Action, AuthorizationProvider
 from magnetar.concurrency.shared_calls import SharedCalls

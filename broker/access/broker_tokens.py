@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import jwt
 
-from broker.api import Principal
+from broker.api.requests import Principal
 from magnetar.errors import Unauthorized
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from broker.access.control import AccessControl
-from broker.api import Principal
+from broker.api.requests import Principal
 from magnetar.errors import Unauthorized
 
 current_principal: Final[ContextVar[Principal]] = ContextVar("current_principal")

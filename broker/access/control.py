@@ -18,7 +18,7 @@ from broker.access.rules import (
     Need,
     Resource,
 )
-from broker.api import NotPermitted, Principal
+from broker.api.requests import NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id

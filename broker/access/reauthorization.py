@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from broker.access.control import AccessControl
 from broker.access.rules import Resource
-from broker.api import CredentialsEnded, NotPermitted, Principal
+from broker.api.requests import CredentialsEnded, NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.runtime.clock import Clock, yield_to_loop
 

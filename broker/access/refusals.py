@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.access.audit import printable
 from broker.access.rules import Resource
-from broker.api import Principal
+from broker.api.requests import Principal
 from magnetar.admin.values import Refusal
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Collection
 from typing import Final
 
-from broker.api import NotPermitted
+from broker.api.requests import NotPermitted
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.peers import PeerRepository, PeersRecord

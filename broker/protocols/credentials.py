@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.api import Login, Principal
-from broker.broker import Broker
+from broker.api.requests import Login, Principal
+from broker.service.broker import Broker
 from magnetar.errors import Unauthorized
 from magnetar.runtime.network import Address
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT

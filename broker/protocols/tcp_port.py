@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Protocol
 
-from broker.protocol_handler import HandlerContext, HandlerCounters
+from broker.protocols.handler import HandlerContext, HandlerCounters
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets

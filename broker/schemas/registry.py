@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.access.audit import audited
-from broker.api import Principal
+from broker.api.requests import Principal
 from broker.schemas.definitions import identity_of, normalized, parse, why_unreadable
 from magnetar.errors import (
     IncompatibleSchema,

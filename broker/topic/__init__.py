@@ -1,19 +1,29 @@
-"""A topic on the broker that owns it, and the management of its storage space.
+"""One topic on the broker that owns it. It knows no protocol and no feature.
 
 - `topic`: connects the log, the producers and the subscriptions.
+- `feature`: the interface through which a feature plugs into a topic.
 - `context`: the objects that all topics of a broker share.
 - `factory`: creates `Topic` objects.
-- `topic_state`: stores and recovers the state of subscriptions and producers.
+- `topic_state`: stores and recovers the state of subscriptions, producers and features.
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
-- `queue_roles`: makes a topic a queue, or the coordinator of a namespace's exchanges.
-- `holds`: lists who still needs the topic's messages.
-- `retention`: deletes consumed ledgers.
-- `backlog_quota`: limits the backlog.
-- `backlog_summary`: finds the size and age of each backlog.
-- `expiry_timer`: moves messages to the dead-letter topic as soon as they expire.
-- `truncation`: deletes all messages of a topic.
-- `space_report`: explains why each ledger has not been deleted yet.
 - `dead_letter_detection`: recognises dead-letter topics.
-- `memory_keeper`: limits the memory of non-persistent topics.
+- `meters`, `traffic`: counters for metrics and load balancing.
+- `on_done`: turns a completion callback into an awaitable.
+
+Subpackages (each may import only the ones below it):
+
+- `retention`: decides which messages are kept, and limits the backlog.
+- `replication`: copies the topic to other clusters.
+- `publishing`: stores the batches of producers.
+- `forwarding`: publishes dead letters, and republishes them on request.
+- `pulling`: serves consumers that pull messages.
+- `fetching`: serves clients that read by offset.
+- `schedule`: keeps delayed messages until they are due.
+- `compaction`: keeps the latest message of each key.
+- `subscriptions`: cursors, consumers and their options.
+- `dispatch`: delivers messages to consumers.
+- `log`: writes and reads the messages in ledgers.
+- `state`: cursors, deduplication, and the records of the state ledger.
+- `rates`: rate limits.
 """

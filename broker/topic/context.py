@@ -6,16 +6,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.compaction.compactor import CompactionContext
-from broker.forwarding.forward_queue import ForwardContext
-from broker.groups.coordinator import GroupContext
-from broker.mqtt.context import MqttContext
-from broker.publishing.publishing import TopicCounters
-from broker.queues.context import QueueContext
-from broker.replication.replica import Site
-from broker.schedule.memory import ScheduleMemory
+from broker.features.groups.coordinator import GroupContext
+from broker.features.mqtt.context import MqttContext
+from broker.features.queues.context import QueueContext
+from broker.features.transactions.context import TransactionContext
 from broker.settings import BrokerLimits
-from broker.transactions.context import TransactionContext
+from broker.topic.compaction.compactor import CompactionContext
+from broker.topic.forwarding.forward_queue import ForwardContext
+from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.replication.replica import Site
+from broker.topic.schedule.memory import ScheduleMemory
 from magnetar.runtime.clock import Clock
 
 

@@ -6,8 +6,8 @@ check needs no new stored data, so it also works for topics that earlier release
 
 from __future__ import annotations
 
-from broker.forwarding.forward_queue import is_forwarding
-from broker.log.topic_log import TopicLog
+from broker.topic.forwarding.forward_queue import is_forwarding
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic_state import TopicState
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.entry import EntryView, parse_prefix

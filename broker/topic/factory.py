@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from broker.log.topic_log import TopicLog
-from broker.meters import MeterRegistry
 from broker.topic.context import TopicContext
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import MeterRegistry
 from broker.topic.topic import Topic
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies

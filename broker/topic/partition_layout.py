@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
-from broker.compaction.compactor import Compactor
-from broker.fetching.fetcher import Fetcher
-from broker.forwarding.forward_queue import is_forwarding
-from broker.log.topic_log import TopicLog
-from broker.publishing.publish_gate import PublishGate
-from broker.publishing.publishing import Publishing
-from broker.replication.topic_replication import TopicReplication
-from broker.schedule.schedule import Schedule
 from broker.settings import BrokerLimits
-from broker.subscriptions.subscription import Subscription
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.fetching.fetcher import Fetcher
+from broker.topic.forwarding.forward_queue import is_forwarding
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.publishing.publish_gate import PublishGate
+from broker.topic.publishing.publishing import Publishing
+from broker.topic.replication.topic_replication import TopicReplication
+from broker.topic.schedule.schedule import Schedule
+from broker.topic.subscriptions.subscription import Subscription
 from ledger.managed_log import ManagedLog
 from magnetar.errors import ResourceInUse, TopicTerminated
 from magnetar.runtime.clock import Clock

@@ -6,7 +6,7 @@ import logging
 from dataclasses import replace
 from typing import Final
 
-from broker.log.topic_log import TopicLog
+from broker.topic.log.topic_log import TopicLog
 from ledger.managed_log import ManagedLog
 from metadata.gaps import ordinal_after_restore
 from metadata.levels import OFFSET_GAPS

@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from broker.api import (
+from broker.api.requests import (
     InitialPosition,
     Joining,
     MessagePosition,
@@ -24,57 +24,57 @@ from broker.api import (
     OpenConsumer,
     SubscriptionKind,
 )
-from broker.compaction.compactor import Compactor
-from broker.dispatch.consumer_session import ConsumerSession
-from broker.dispatch.subscription_stats import Block
-from broker.dispatch.throttle import topic_limit
-from broker.fetching.fetcher import Fetcher
-from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.topic_queues import TopicQueues
-from broker.groups.coordinator import Coordinator
-from broker.log.compacted_log import CompactedLog
-from broker.log.epoch_gate import EpochWait
-from broker.log.topic_log import TopicLog
-from broker.meters import Meters
-from broker.on_done import done
-from broker.publishing.publish_gate import PublishGate
-from broker.publishing.publishing import Publishing
-from broker.pulling.pull_sessions import PullSessions
-from broker.rates.rate_queue import RateQueue
-from broker.rates.subscribe_rate import SubscribeRate
-from broker.replication.replica import Replica
-from broker.replication.topic_replication import TopicReplication
-from broker.schedule.remaining import delayed_messages_error
-from broker.schedule.schedule import Schedule
-from broker.state.mqtt_store import MqttStore
-from broker.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
-from broker.state.subscription_name import SEPARATOR, group_of
-from broker.subscriptions import broadcast_groups
-from broker.subscriptions.agreement import settings_of
-from broker.subscriptions.start import (
+from broker.features.groups.coordinator import Coordinator
+from broker.features.mqtt.store import MqttStore
+from broker.features.queues.feature import QueueRoles
+from broker.features.transactions.coordinator import TransactionCoordinator
+from broker.features.transactions.participant import Participant
+from broker.features.transactions.transactional_ids import TransactionalIds
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.context import TopicContext
+from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.dispatch.throttle import topic_limit
+from broker.topic.fetching.fetcher import Fetcher
+from broker.topic.forwarding.dead_letters import TopicDeadLetters
+from broker.topic.forwarding.topic_queues import TopicQueues
+from broker.topic.log.compacted_log import CompactedLog
+from broker.topic.log.epoch_gate import EpochWait
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import Meters
+from broker.topic.on_done import done
+from broker.topic.partition_layout import PartitionLayout
+from broker.topic.publishing.publish_gate import PublishGate
+from broker.topic.publishing.publishing import Publishing
+from broker.topic.pulling.pull_sessions import PullSessions
+from broker.topic.rates.rate_queue import RateQueue
+from broker.topic.rates.subscribe_rate import SubscribeRate
+from broker.topic.replication.replica import Replica
+from broker.topic.replication.topic_replication import TopicReplication
+from broker.topic.retention.backlog_quota import BacklogQuota
+from broker.topic.retention.backlog_summary import BacklogSummary
+from broker.topic.retention.expiry_timer import ExpiryTimer
+from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, GROUP, Holds
+from broker.topic.retention.memory_keeper import MemoryKeeper
+from broker.topic.retention.retention import Retention
+from broker.topic.retention.truncation import close_ledgers, truncate
+from broker.topic.schedule.remaining import delayed_messages_error
+from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
+from broker.topic.state.subscription_name import SEPARATOR, group_of
+from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.agreement import settings_of
+from broker.topic.subscriptions.start import (
     is_later_topic,
     kept_from,
     missing_subscription,
     start_of,
     stored_messages,
 )
-from broker.subscriptions.subscription import Subscription
-from broker.topic.backlog_quota import BacklogQuota
-from broker.topic.backlog_summary import BacklogSummary
-from broker.topic.context import TopicContext
-from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
-from broker.topic.expiry_timer import ExpiryTimer
-from broker.topic.holds import COMPACTION, FIRST_SUBSCRIPTION, GROUP, Holds
-from broker.topic.memory_keeper import MemoryKeeper
-from broker.topic.partition_layout import PartitionLayout
-from broker.topic.queue_roles import QueueRoles
-from broker.topic.retention import Retention
+from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
-from broker.topic.truncation import close_ledgers, truncate
-from broker.traffic import TrafficCounter
-from broker.transactions.coordinator import TransactionCoordinator
-from broker.transactions.participant import Participant
-from broker.transactions.transactional_ids import TransactionalIds
+from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from magnetar.concurrency.shielded import shielded
 from magnetar.concurrency.together import all_done
@@ -97,7 +97,7 @@ from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
 if TYPE_CHECKING:
-    from broker.mqtt.coordinator import MqttCoordinator
+    from broker.features.mqtt.coordinator import MqttCoordinator
 
 _log = logging.getLogger(__name__)
 
@@ -389,7 +389,7 @@ class Topic:
         """Return the coordinator of the MQTT sessions that read this topic."""
         self.refuse_if_closing()
         if self.mqtt is None:
-            from broker.mqtt.coordinator import MqttCoordinator  # not needed for the start
+            from broker.features.mqtt.coordinator import MqttCoordinator  # not needed for the start
 
             self.state.mqtt = self.state.mqtt or MqttStore(self.log.stable_ordinal)
             self.mqtt = MqttCoordinator(self, self.state.mqtt, self._mqtt_context)

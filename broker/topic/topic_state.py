@@ -7,21 +7,23 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from broker.log.holes import LOST, Hole
-from broker.log.topic_log import TopicLog
-from broker.on_done import OnDone
+from broker.features.groups.store import GroupStore
+from broker.features.mqtt.records import MqttChanged
+from broker.features.mqtt.store import MqttStore
+from broker.features.queues.records import QueueRecord, QueueStore
+from broker.features.transactions.store import TransactionStore
 from broker.settings import BrokerLimits
-from broker.state.deduplication import Deduplication
-from broker.state.group_store import GroupStore
-from broker.state.mqtt_records import MqttChanged
-from broker.state.mqtt_store import MqttStore
-from broker.state.offset_records import GroupRecord, PartitionRecord
-from broker.state.priority_index import PrioritiesMarked
-from broker.state.producer_access import ProducerAccess
-from broker.state.queue_records import QueueRecord, QueueStore
-from broker.state.replication_state import ReplicationState
-from broker.state.schedule_positions import SchedulePositions
-from broker.state.state_records import (
+from broker.topic.log.holes import LOST, Hole
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone
+from broker.topic.restore_gap import add_gap_if_restored
+from broker.topic.state.deduplication import Deduplication
+from broker.topic.state.offset_records import GroupRecord, PartitionRecord
+from broker.topic.state.priority_index import PrioritiesMarked
+from broker.topic.state.producer_access import ProducerAccess
+from broker.topic.state.replication_state import ReplicationState
+from broker.topic.state.schedule_positions import SchedulePositions
+from broker.topic.state.state_records import (
     SOURCES_PER_RECORD,
     Acknowledged,
     Checkpoint,
@@ -48,12 +50,14 @@ from broker.state.state_records import (
     encode,
     in_parts,
 )
-from broker.state.transaction_records import CoordinatorRecord, MessagesReleased, ParticipantRecord
-from broker.state.transaction_state import Ranges, range_records
-from broker.state.transaction_store import TransactionStore
-from broker.subscriptions.by_name import Subscriptions
-from broker.subscriptions.subscription import Subscription
-from broker.topic.restore_gap import add_gap_if_restored
+from broker.topic.state.transaction_records import (
+    CoordinatorRecord,
+    MessagesReleased,
+    ParticipantRecord,
+)
+from broker.topic.state.transaction_state import Ranges, range_records
+from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError

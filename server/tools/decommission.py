@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from broker.monitoring.ledger_census import is_unreadable
+from broker.service.monitoring.ledger_census import is_unreadable
 from ledger.repair.assembly import RepairParts
 from ledger.repair.restored import require_all_claimed
 from ledger.repair.throttle import Throttle

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from broker.doctor.server_rules import Servers, of_peer, of_servers
-from broker.monitoring.ledger_census import LedgerGroups
+from broker.service.doctor.server_rules import Servers, of_peer, of_servers
+from broker.service.monitoring.ledger_census import LedgerGroups
 from ledger.repair.assembly import RepairParts
 from metadata.brokers import BrokerRepository
 from metadata.replication_lag import LagReports, PeerLag

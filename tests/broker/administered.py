@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 import grpc
 
 from broker.access.context import current_principal
-from broker.administration.assembly import administration_of
-from broker.administration.requests import Administration, AdministrationApi
-from broker.administration.routing import OwnerAdministration
-from broker.api import SYSTEM
-from broker.ownership.topic_scanner import Visit
-from broker.rpc.administration.peers import Peers
-from broker.rpc.administration.service import AdminService
-from broker.rpc.service import BrokerService
+from broker.api.requests import SYSTEM
+from broker.cluster.ownership.topic_scanner import Visit
+from broker.protocols.rpc.administration.peers import Peers
+from broker.protocols.rpc.administration.service import AdminService
+from broker.protocols.rpc.service import BrokerService
+from broker.service.administration.assembly import administration_of
+from broker.service.administration.requests import Administration, AdministrationApi
+from broker.service.administration.routing import OwnerAdministration
 from broker.settings import AdministrationLimits, BrokerLimits
 from magnetar.runtime.network import Address
 from magnetar.wire.options import SERVER_OPTIONS

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from broker.api import InitialPosition
-from broker.forwarding.dead_letters import TopicDeadLetters
-from broker.forwarding.forward_queue import ForwardQueue
-from broker.subscriptions.subscription import Subscription
+from broker.api.requests import InitialPosition
+from broker.topic.forwarding.dead_letters import TopicDeadLetters
+from broker.topic.forwarding.forward_queue import ForwardQueue
+from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import MagnetarError

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from broker.api import SYSTEM, InitialPosition, OpenConsumer, Receipt
-from broker.publishing.producer_session import ProducerSession
+from broker.api.requests import SYSTEM, InitialPosition, OpenConsumer, Receipt
+from broker.topic.publishing.producer_session import ProducerSession
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed, MagnetarError
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from broker.api import (
+from broker.api.requests import (
     Delivery,
     InitialPosition,
     MessagePosition,
@@ -13,9 +13,9 @@ from broker.api import (
     Settlement,
     SubscriptionKind,
 )
-from broker.pulling.pull_sessions import PullSessions
-from broker.pulling.pull_trim import delivered_mask
 from broker.selector import parse_filter
+from broker.topic.pulling.pull_sessions import PullSessions
+from broker.topic.pulling.pull_trim import delivered_mask
 from magnetar.entry import EntryView, parse_prefix
 from tests.broker.world import TOPIC, Node, Publisher, position_of
 

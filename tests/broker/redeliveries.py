@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.api import SubscriptionKind
-from broker.subscriptions.subscription import Subscription
+from broker.api.requests import SubscriptionKind
+from broker.topic.subscriptions.subscription import Subscription
 from tests.broker.world import Node, Publisher, World, settle, until
 
 HOUR_MS = 3_600_000

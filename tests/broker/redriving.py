@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.forwarding.redrive import RedriveRequest
+from broker.topic.forwarding.redrive import RedriveRequest
 from magnetar.entry import EntryView, parse_prefix
 from tests.broker.dead_lettering import DEAD, DeadLetterSource
 from tests.broker.world import TOPIC, Node, Publisher, until

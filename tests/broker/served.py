@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from broker.rpc.service import BrokerService
+from broker.protocols.rpc.service import BrokerService
 from magnetar.runtime.network import Address
 from magnetar.wire.options import CLIENT_OPTIONS, SERVER_OPTIONS
 from tenants.policies import TopicPolicies

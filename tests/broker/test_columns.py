@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from broker.forwarding.redrive import Redrive
-from broker.schedule.interface import ScheduleResult
 from broker.selector import parse_filter
+from broker.topic.forwarding.redrive import Redrive
+from broker.topic.schedule.interface import ScheduleResult
 from magnetar.cluster_names import CLUSTERS_PROPERTY
 from magnetar.entry import (
     Attribute,
@@ -33,8 +33,8 @@ from magnetar.receiving.picked_view import PickedView
 from magnetar.runtime.clock import SystemClock
 from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_letters
 from tests.broker.redriving import REQUEST, messages
-from tests.broker.replication.clusters import clusters
-from tests.broker.schedule.scheduled import HOUR_MS, pass_time, place_of, until_stored
+from tests.broker.topic.replication.clusters import clusters
+from tests.broker.topic.schedule.scheduled import HOUR_MS, pass_time, place_of, until_stored
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, until, world
 
 Message = tuple[EntryView, int]

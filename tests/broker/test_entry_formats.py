@@ -11,8 +11,8 @@ from magnetar.runtime.clock import SystemClock
 from metadata.levels import EXTENDED_ENTRIES
 from tests.broker.dead_lettering import DeadLetterSource, dead_letters
 from tests.broker.redriving import messages
-from tests.broker.replication.clusters import clusters
-from tests.broker.schedule.scheduled import HOUR_MS, pass_time, until_stored
+from tests.broker.topic.replication.clusters import clusters
+from tests.broker.topic.schedule.scheduled import HOUR_MS, pass_time, until_stored
 from tests.broker.world import TOPIC, Publisher, Subscriber, until, world
 from tests.client.entry.pulsar_batches import batch, foreign
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import aiohttp
 
-from broker.api import SYSTEM
+from broker.api.requests import SYSTEM
 from broker.node import BrokerNode
 from magnetar import Client
 from magnetar.runtime.tls import TlsSettings, client_context

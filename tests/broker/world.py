@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
-from broker.api import (
+from broker.api.requests import (
     SHARED_ACCESS,
     SYSTEM,
     Access,
@@ -20,15 +20,15 @@ from broker.api import (
     Receipt,
     SubscriptionKind,
 )
-from broker.balance.peer import Connect, unreachable
-from broker.broker import Broker
-from broker.context import BrokerContext
-from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.forward_queue import QueueLimits
-from broker.ownership.ownership import Decision, ProbeResult, Verdict
+from broker.cluster.balance.peer import Connect, unreachable
+from broker.cluster.ownership.ownership import Decision, ProbeResult, Verdict
 from broker.peers.directory import PeerDirectory
-from broker.publishing.producer_session import ProducerSession
+from broker.service.broker import Broker
+from broker.service.context import BrokerContext
 from broker.settings import BrokerLimits, BrokerSettings
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.forwarding.forward_queue import QueueLimits
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix

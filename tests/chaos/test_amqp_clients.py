@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from broker.internal_topics import TOPOLOGY_TOPIC
+from broker.api.internal_topics import TOPOLOGY_TOPIC
 from broker.protocols.amqp.methods import Method
 from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK

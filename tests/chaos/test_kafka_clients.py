@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from broker.groups.coordinator import topic_of
+from broker.features.groups.coordinator import topic_of
 from demo.cluster import ProcessCluster
 from demo.processes import stop
 from magnetar import sync

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from broker.catalog.topic_catalog import TopicCatalog
+from broker.cluster.catalog.topic_catalog import TopicCatalog
 from magnetar import Client, Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.topic import TopicName

@@ -16,7 +16,7 @@ from server.cluster_commands import initialize_metadata
 from server.security import Security
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.replication.clusters import clusters
+from tests.broker.topic.replication.clusters import clusters
 
 LOOPBACK = "127.0.0.1"
 

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from broker.http.rest.routes import ROUTES
+from broker.protocols.http.rest.routes import ROUTES
 from server.configuration import PROCESSES
 from tests.compatibility.metrics import metrics
 

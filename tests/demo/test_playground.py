@@ -14,7 +14,7 @@ import pytest
 
 from demo.playground import ORDERS, PAYMENTS, REMINDERS
 from magnetar import Client
-from tests.broker.http.console.world import Visitor
+from tests.broker.protocols.http.console.world import Visitor
 from tests.demo.test_demo import REPOSITORY, children_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

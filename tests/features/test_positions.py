@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.api import MessagePosition
-from broker.rpc.stream_codec import position_of
+from broker.api.requests import MessagePosition
+from broker.protocols.rpc.stream_codec import position_of
 from magnetar import MessageId
 from magnetar.wire import broker_pb2 as pb
 

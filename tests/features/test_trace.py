@@ -9,7 +9,7 @@ import pytest
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import InvalidArgument, MessageNotFound
 from tests.broker.peers.sites import eventually
-from tests.broker.replication.clusters import TOPIC, clusters
+from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.features.cluster import client_of, kill_owner
 
 

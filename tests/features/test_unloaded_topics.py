@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.http.metrics import BrokerMetrics
+from broker.protocols.http.metrics import BrokerMetrics
 from broker.settings import BrokerLimits
 from tests.broker.peers.sites import eventually
 from tests.features.cluster import client_of

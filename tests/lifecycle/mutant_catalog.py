@@ -32,12 +32,12 @@ CATALOG = (
         "each partition deletes, or refuses, by itself",
         (
             Change(
-                "broker/administration/routed_subscriptions.py",
+                "broker/service/administration/routed_subscriptions.py",
                 "    ) -> None:\n        if whole := await self._operations.topic(topic):\n",
                 "    ) -> None:\n        if whole := None:\n",
             ),
             Change(
-                "broker/administration/routed_subscriptions.py",
+                "broker/service/administration/routed_subscriptions.py",
                 "if not force and len(await self._routing.names(topic)) > 1:",
                 "if False:",
             ),
@@ -50,7 +50,7 @@ CATALOG = (
         "the consumer that is back first sets the options",
         (
             Change(
-                "broker/subscriptions/agreement.py",
+                "broker/topic/subscriptions/agreement.py",
                 "if not subscription.in_use and joining is Joining.NEW:",
                 "if not subscription.consumers:",
             ),
@@ -63,7 +63,7 @@ CATALOG = (
         "growing changes only the number of partitions",
         (
             Change(
-                "broker/catalog/topic_subscriptions.py",
+                "broker/cluster/catalog/topic_subscriptions.py",
                 "(may_be_new or name.partition >= record.partitions)",
                 "False",
             ),
@@ -94,7 +94,7 @@ CATALOG = (
         "the peer drops new messages as duplicates",
         (
             Change(
-                "broker/replication/own_ids.py",
+                "broker/topic/replication/own_ids.py",
                 "return max(replica.clock.wall_ms() * LEDGERS_PER_MS,"
                 " offsets[-1].offset if offsets else 0)",
                 "return 0",
@@ -109,7 +109,7 @@ CATALOG = (
         "a peer's deletion removes a later subscription",
         (
             Change(
-                "broker/replication/shared_subscriptions.py",
+                "broker/topic/replication/shared_subscriptions.py",
                 "return not adopted and subscription.created_ms > deletion.generation",
                 "return False",
             ),
@@ -123,7 +123,7 @@ CATALOG = (
         "an expiring token fails all prefetched messages",
         (
             Change(
-                "broker/api.py",
+                "broker/api/requests.py",
                 "return self if self.login is None else self.login.principal",
                 "return self",
             ),
@@ -146,7 +146,7 @@ CATALOG = (
         "retention deletes the ledger that crosses the size limit",
         (
             Change(
-                "broker/topic/retention.py",
+                "broker/topic/retention/retention.py",
                 "UNLIMITED < policies.retention_bytes <= later_bytes",
                 "UNLIMITED < policies.retention_bytes < later_bytes + log.bytes_of(info)",
             ),
@@ -159,11 +159,11 @@ CATALOG = (
         "the next cumulative acknowledgement covers the inputs of an abort",
         (
             Change(
-                "broker/subscriptions/aborts.py",
+                "broker/topic/subscriptions/aborts.py",
                 "if host.dispatcher.consumers and not host.dispatcher.mode.cumulative:",
                 "if True:",
             ),
-            Change("broker/subscriptions/aborts.py", "self._redeliver_prefetched()", "pass"),
+            Change("broker/topic/subscriptions/aborts.py", "self._redeliver_prefetched()", "pass"),
         ),
         sites=1,
         symptom=r"is lost: orders-\w/\w+ at east lacks",
@@ -173,12 +173,12 @@ CATALOG = (
         "only the log is replicated, and a failover does not notice",
         (
             Change(
-                "broker/replication/replica.py",
+                "broker/topic/replication/replica.py",
                 "return self.topic.compactor.needed_from is not None",
                 "return False",
             ),
             Change(
-                "broker/administration/failover.py",
+                "broker/service/administration/failover.py",
                 "is_older = _is_compacted(topic) and not link.values_status",
                 "is_older = False",
             ),
@@ -198,7 +198,7 @@ CATALOG = (
         "declaring a queue deletes a topic's unread messages",
         (
             Change(
-                "broker/topic/queue_roles.py",
+                "broker/features/queues/feature.py",
                 "unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)\n            floor",
                 "unread = []\n            floor",
             ),
@@ -211,7 +211,7 @@ CATALOG = (
         "the log still shows what compaction has removed after the maximum lag",
         (
             Change(
-                "broker/log/compacted_blocks.py",
+                "broker/topic/log/compacted_blocks.py",
                 "if not entries or entries[0].first_ordinal >= erased_below:",
                 "if True:",
             ),

@@ -23,7 +23,7 @@ PROMISES: dict[str, dict[str, str]] = {
         "the message is never delivered again": ACKNOWLEDGED,
         "other keys are never held up": "manual/consuming::a_failed_message_holds_up_only_its_key",
         "a consumer that never acknowledges stops at its limit": (
-            "broker/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may"
+            "broker/topic/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may"
         ),
     },
     "cookbook/kafka_clients.md": {
@@ -81,34 +81,36 @@ PROMISES: dict[str, dict[str, str]] = {
     "cookbook/dead_letters.md": {
         "acknowledges the original only once the copy is as durable": COPIED_ONCE,
         "Dead letters stay until they are redriven": (
-            "broker/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters"
+            "broker/topic/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters"
         ),
         "If you will never redrive": (
             "manual/dead_letters::a_deleted_redrive_subscription_is_not_created_again"
         ),
         "no message is lost or written twice": (
             "manual/dead_letters::a_redrive_that_is_repeated_moves_each_message_once"
-            " broker/forwarding/forwarding_faults::every_redriven_message_arrives_once_and_in_order"
+            " broker/topic/forwarding/forwarding_faults::"
+            "every_redriven_message_arrives_once_and_in_order"
         ),
         "No message is lost.": COPIED_ONCE,
         "No message is copied twice": (
             f"{COPIED_ONCE}"
-            " broker/forwarding/forwarding_faults::every_dead_letter_arrives_once_and_in_order"
+            " broker/topic/forwarding/forwarding_faults::"
+            "every_dead_letter_arrives_once_and_in_order"
         ),
     },
     "cookbook/delayed_messages.md": {
         "no message is delivered before its time": (
-            "broker/schedule/fire::a_clock_that_goes_back_fires_nothing_twice_and_nothing_early"
+            "broker/topic/schedule/fire::a_clock_that_goes_back_fires_nothing_twice_and_nothing_early"
         ),
         "The result is certain": CERTAIN,
     },
     "cookbook/http.md": {
         "stores only what is missing": (
-            "broker/gateway/publishing::a_retry_at_any_broker_stores_nothing_twice"
-            " broker/gateway/publishing::a_longer_retry_stores_only_the_new_messages"
+            "broker/service/gateway/publishing::a_retry_at_any_broker_stores_nothing_twice"
+            " broker/service/gateway/publishing::a_longer_retry_stores_only_the_new_messages"
         ),
         "An invalid request stores nothing": (
-            "broker/gateway/publishing::an_invalid_request_does_not_even_create_the_topic"
+            "broker/service/gateway/publishing::an_invalid_request_does_not_even_create_the_topic"
         ),
         "the other site refuses it": (
             "broker/peers/failover::the_gateway_follows_a_failover_and_loses_no_leased_message"
@@ -116,7 +118,7 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/filters.md": {
         "unwanted messages never cross the network": (
-            "broker/dispatch/filters::only_matching_messages_cross_over_with_their_ids"
+            "broker/topic/dispatch/filters::only_matching_messages_cross_over_with_their_ids"
         ),
         "this subscription never gets the message": (
             "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter"
@@ -131,7 +133,7 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/many_topics.md": {
         "are consumed from their first message": (
-            "broker/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped"
+            "broker/cluster/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped"
         )
     },
     "cookbook/non_persistent.md": {
@@ -148,11 +150,11 @@ PROMISES: dict[str, dict[str, str]] = {
             "manual/consuming::a_consumer_misses_nothing_of_new_partitions"
         ),
         "a refused call changes nothing": (
-            "broker/catalog/topic_subscriptions::a_refused_deletion_keeps_the_whole_backlog"
-            " broker/catalog/topic_subscriptions::a_refused_termination_ends_no_partition"
+            "broker/cluster/catalog/topic_subscriptions::a_refused_deletion_keeps_the_whole_backlog"
+            " broker/cluster/catalog/topic_subscriptions::a_refused_termination_ends_no_partition"
         ),
         "without touching messages that were published since": (
-            "broker/catalog/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages"
+            "broker/cluster/catalog/topic_subscriptions::an_interrupted_call_is_finished_and_spares_later_messages"
         ),
     },
     "cookbook/producers.md": {
@@ -161,7 +163,7 @@ PROMISES: dict[str, dict[str, str]] = {
             " manual/producing::an_exclusive_producer_has_partitions_that_are_added"
         ),
         "applies to its messages as always": (
-            "broker/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one"
+            "broker/topic/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one"
         ),
         "Every failed message is reported": (
             "client/sending/failed_sends::messages_queued_in_a_fenced_producer_are_reported_once"
@@ -169,7 +171,8 @@ PROMISES: dict[str, dict[str, str]] = {
         "whatever happens to connections": STORED_ONCE,
         "a key always goes to the same partition": STORED_ONCE,
         "the topic can never be partitioned": (
-            f"{UNPARTITIONED} broker/dispatch/order::a_topic_with_one_order_gets_no_partitions"
+            f"{UNPARTITIONED} broker/topic/dispatch/order::"
+            "a_topic_with_one_order_gets_no_partitions"
         ),
     },
     "cookbook/pull.md": {"one message always fits": PULLED},
@@ -178,19 +181,20 @@ PROMISES: dict[str, dict[str, str]] = {
             "manual/consuming::a_delayed_message_does_not_expire_before_it_is_due"
         ),
         "never decreases within a partition": (
-            "broker/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer"
+            "broker/topic/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer"
         ),
     },
     "cookbook/transactions.md": {
         "never covers aborted messages": (
-            "broker/transactions/aborted_inputs::a_prefetched_message_does_not_cover_aborted_ones"
-            " broker/transactions/aborted_inputs::the_next_owner_protects_them"
+            "broker/features/transactions/aborted_inputs::a_prefetched_message_does_not_cover_aborted_ones"
+            " broker/features/transactions/aborted_inputs::the_next_owner_protects_them"
         ),
         "never see an aborted message": (
             "client/transactions/sending::only_committed_messages_are_delivered_and_in_order"
             " client/transactions/other_features::a_peer_and_a_search_get_only_committed_messages"
             " client/transactions/other_features::readers_and_tables_skip_aborted_messages"
-            " broker/transactions/publishing::compaction_keeps_the_committed_value_of_a_key"
+            " broker/features/transactions/publishing::"
+            "compaction_keeps_the_committed_value_of_a_key"
         ),
     },
     "cookbook/workers.md": {
@@ -203,21 +207,21 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/subscriptions.md": {
         "no message is processed twice without need": (
-            "broker/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out"
+            "broker/topic/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out"
         ),
         "never more than they asked for": (
             f"{PULLED}"
-            " broker/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_requested"
+            " broker/topic/dispatch/shared_dispatch::a_batch_is_split_by_what_consumers_requested"
         ),
         "two keys never wait for each other because of equal hashes": (
             "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash"
         ),
-        "Reconnecting changes no option": "broker/catalog/topic_subscriptions::"
+        "Reconnecting changes no option": "broker/cluster/catalog/topic_subscriptions::"
         "a_worker_that_reconnects_first_keeps_the_policy_of_another",
         "a member that never returns is kept": MEMBER_AWAY,
-        "two consumers never work at the same time": "broker/ownership/ownership::"
+        "two consumers never work at the same time": "broker/cluster/ownership/ownership::"
         "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
-        " broker/ownership/ownership::"
+        " broker/cluster/ownership/ownership::"
         "a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
     },
     "operating/authentication.md": {
@@ -233,7 +237,7 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "operating/balancing.md": {
         "One topic is never split": (
-            "broker/ownership/ownership::an_owned_topic_is_served_by_its_owner_only"
+            "broker/cluster/ownership/ownership::an_owned_topic_is_served_by_its_owner_only"
         )
     },
     "operating/cluster.md": {
@@ -244,7 +248,8 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
     },
     "operating/encryption.md": {
-        "Host names are always checked": "broker/rpc/tls::a_certificate_for_another_host_is_refused"
+        "Host names are always checked": "broker/protocols/rpc/tls::"
+        "a_certificate_for_another_host_is_refused"
     },
     "operating/metrics.md": {"Always 1; the label": "manual/operating::the_version_metric_is_1"},
     "operating/repair.md": {

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.dispatch.sticky_slots import slot_of
+from broker.topic.dispatch.sticky_slots import slot_of
 from magnetar import Client, ConsumerType, InitialPosition
 from tests.broker.peers.sites import eventually
 from tests.manual.conftest import (

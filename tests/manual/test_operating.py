@@ -5,8 +5,8 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from broker.state.state_records import decode
 from broker.topic import topic_state
+from broker.topic.state.state_records import decode
 from magnetar import Client, __version__
 from magnetar.errors import MagnetarError
 from tests.manual.conftest import TOPIC, Server, numbers, publish, receive

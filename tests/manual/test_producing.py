@@ -9,8 +9,8 @@ import pytest
 from magnetar import Client, ProducerAccessMode, ScheduleOutcome
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError, ProducerBusy
 from tests.broker.peers.sites import eventually
-from tests.broker.replication.clusters import TOPIC as REPLICATED
-from tests.broker.replication.clusters import clusters
+from tests.broker.topic.replication.clusters import TOPIC as REPLICATED
+from tests.broker.topic.replication.clusters import clusters
 from tests.manual.conftest import (
     PARTITIONS,
     TOPIC,

@@ -6,8 +6,8 @@ from itertools import product
 
 import pytest
 
-from broker.state.cursor import CHUNK_ORDINALS, Cursor
-from broker.subscriptions.backlog import ordinal_after_unacknowledged
+from broker.topic.state.cursor import CHUNK_ORDINALS, Cursor
+from broker.topic.subscriptions.backlog import ordinal_after_unacknowledged
 from magnetar.errors import InvalidFrame
 from metadata.gaps import ORDINALS_FROM_MS, Gaps, decode_gaps, ordinal_after_restore
 from metadata.restorations import IDS_PER_MS, first_id_after_restore

@@ -37,7 +37,9 @@ def stream() -> Iterator[io.StringIO]:
 def test_a_record_is_a_line_with_time_level_and_place(stream: io.StringIO) -> None:
     configure_logging(LogLevel.INFO, stream)
 
-    logging.getLogger("broker.rpc.administration.service").info("CreateTopic from %s", "somebody")
+    logging.getLogger("broker.protocols.rpc.administration.service").info(
+        "CreateTopic from %s", "somebody"
+    )
 
     assert re.fullmatch(
         r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO broker\.rpc\.administration\.service: "
@@ -174,7 +176,7 @@ async def test_requests_are_logged_under_one_id(stream: io.StringIO, tmp_path: P
     [batch] = re.findall(r"sending a batch as request ([\w-]+)", log)
     assert loggers_of(batch, log) == {
         "magnetar.sending.producer",
-        "broker.publishing.producer_session",
+        "broker.topic.publishing.producer_session",
         "bookie.server",
     }
     assert loggers_of("by-sdk", log) >= {"magnetar.links.connection", "audit"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from broker.ownership.claims import RELEASED
+from broker.cluster.ownership.claims import RELEASED
 from metadata.ledger_pages import LedgerInfo, decode_page
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger
 from metadata.partitioned_topics import decode_any_topic

@@ -7,18 +7,18 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from broker.api import SYSTEM, Delivery
-from broker.broker import Broker
-from broker.context import BrokerContext
-from broker.dispatch.consumer_session import ConsumerSession
-from broker.forwarding.forward_queue import QueueLimits
-from broker.ownership.ownership import ProbeResult
+from broker.api.requests import SYSTEM, Delivery
+from broker.cluster.ownership.ownership import ProbeResult
 from broker.peers.directory import PeerDirectory
-from broker.publishing.producer_session import ProducerSession
-from broker.replication.link import Dialer, NoDialer
-from broker.schedule.interface import ScheduleResult
-from broker.schedule.schedule import Schedule
+from broker.service.broker import Broker
+from broker.service.context import BrokerContext
 from broker.settings import BlockLimits, BrokerLimits, BrokerSettings, ReplicationLimits
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.forwarding.forward_queue import QueueLimits
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.replication.link import Dialer, NoDialer
+from broker.topic.schedule.interface import ScheduleResult
+from broker.topic.schedule.schedule import Schedule
 from magnetar.entry import SchedulePlace
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId

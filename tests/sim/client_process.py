@@ -6,7 +6,7 @@ import asyncio
 import zlib
 from typing import TYPE_CHECKING, Any
 
-from broker.api import (
+from broker.api.requests import (
     Delivery,
     HoldFailedKeys,
     InitialPosition,

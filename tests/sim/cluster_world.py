@@ -6,8 +6,8 @@ import asyncio
 import zlib
 from collections.abc import Callable
 
-from broker.api import LookupResult
-from broker.ownership.ownership import Decision, Verdict
+from broker.api.requests import LookupResult
+from broker.cluster.ownership.ownership import Decision, Verdict
 from ledger.managed_log import ManagedLog
 from ledger.wire import AddRequest
 from magnetar.dead_letter import default_dead_letter_topic

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from broker.api import InitialPosition, OpenConsumer
+from broker.api.requests import InitialPosition, OpenConsumer
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address

@@ -5,7 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.api import Delivery, HoldFailedKeys, InitialPosition, MessagePosition, OpenConsumer
+from broker.api.requests import (
+    Delivery,
+    HoldFailedKeys,
+    InitialPosition,
+    MessagePosition,
+    OpenConsumer,
+)
 from magnetar.errors import ConnectionFailed
 from tests.sim import messages
 from tests.sim.client_process import OPEN_TIMEOUT_S, SimConsumer, Stream

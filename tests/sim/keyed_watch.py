@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from broker.api import Delivery, MessagePosition, SubscriptionKind
-from broker.dispatch.consumer_session import ConsumerSession, OnDone
+from broker.api.requests import Delivery, MessagePosition, SubscriptionKind
+from broker.topic.dispatch.consumer_session import ConsumerSession, OnDone
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import MagnetarError
 

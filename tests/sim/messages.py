@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from broker.api import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt
-from broker.schedule.interface import ScheduleResult
+from broker.api.requests import Delivery, LookupResult, MessagePosition, OpenConsumer, Receipt
+from broker.topic.schedule.interface import ScheduleResult
 from magnetar.entry import SchedulePlace
 from magnetar.errors import MagnetarError
 
@@ -150,7 +150,7 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class PeerCall:
-    """A call of a method of `broker.balance.peer.Peer`."""
+    """A call of a method of `broker.cluster.balance.peer.Peer`."""
 
     method: str
     arguments: tuple[object, ...]

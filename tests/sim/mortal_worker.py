@@ -9,7 +9,13 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import TYPE_CHECKING, NamedTuple
 
-from broker.api import Delivery, HoldFailedKeys, InitialPosition, MessagePosition, OpenConsumer
+from broker.api.requests import (
+    Delivery,
+    HoldFailedKeys,
+    InitialPosition,
+    MessagePosition,
+    OpenConsumer,
+)
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import ConnectionFailed
 from tests.sim import messages

@@ -370,7 +370,7 @@ CATALOG: tuple[Mutant, ...] = (
         "trim_beyond_cursor",
         "M6: ledgers are trimmed by the end of the log instead of the cursors",
         (
-            "broker/topic/holds.py",
+            "broker/topic/retention/holds.py",
             "one.durable_floor, one.durable)",
             "one.durable_floor, False)",
         ),
@@ -432,7 +432,7 @@ CATALOG: tuple[Mutant, ...] = (
         "acknowledgement_answered_before_durable",
         "an acknowledgement is confirmed before its delta is on the ack quorum",
         (
-            "broker/subscriptions/acknowledging.py",
+            "broker/topic/subscriptions/acknowledging.py",
             "            self._waiting.append(complete)\n            self.schedule_flush()\n",
             "            self.schedule_flush()\n            complete(None)\n",
         ),
@@ -442,7 +442,7 @@ CATALOG: tuple[Mutant, ...] = (
         "key_moves_undrained",
         "a key goes to its new owner while the old one has messages of it",
         (
-            "broker/dispatch/key_order.py",
+            "broker/topic/dispatch/key_order.py",
             "            state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]\n",
             "            state.consumer = self._slots.owner(state.slot)\n",
         ),
@@ -452,7 +452,7 @@ CATALOG: tuple[Mutant, ...] = (
         "delayed_failure_forgotten",
         "a message whose delay is over does not get its turn",
         (
-            "broker/dispatch/outcomes.py",
+            "broker/topic/dispatch/outcomes.py",
             "        for entry, mask, ordered in self._waiting.due(now_s):\n",
             "        for entry, mask, ordered in self._waiting.due(now_s)[1:]:\n",
         ),
@@ -462,7 +462,7 @@ CATALOG: tuple[Mutant, ...] = (
         "left_consumer_keeps_an_entry",
         "one unacknowledged entry of a consumer that left is never redelivered",
         (
-            "broker/dispatch/outcomes.py",
+            "broker/topic/dispatch/outcomes.py",
             "        for key in list(consumer.held):\n"
             "            self.take_back(consumer, key, -1, UNUSED if",
             "        for key in list(consumer.held)[1:]:\n"
@@ -474,7 +474,7 @@ CATALOG: tuple[Mutant, ...] = (
         "failed_message_overtaken",
         "a returned message is queued behind later messages of its key",
         (
-            "broker/dispatch/key_order.py",
+            "broker/topic/dispatch/key_order.py",
             "        heappush(state.waiting, (ordinal, fresh, token))\n",
             "        heappush(state.waiting, (-ordinal, fresh, token))\n",
         ),
@@ -484,7 +484,7 @@ CATALOG: tuple[Mutant, ...] = (
         "acknowledged_holes_ignored",
         "an entry is delivered whole though some of its messages are acknowledged",
         (
-            "broker/dispatch/sender.py",
+            "broker/topic/dispatch/sender.py",
             "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
             "",
         ),
@@ -494,12 +494,12 @@ CATALOG: tuple[Mutant, ...] = (
         "failover_switches_at_once",
         "a member that joins becomes active while the active one has messages",
         (
-            "broker/dispatch/failover.py",
+            "broker/topic/dispatch/failover.py",
             "return self.active if self.active in candidates else candidates[0]\n",
             "return candidates[-1]\n",
         ),
         (
-            "broker/dispatch/failover.py",
+            "broker/topic/dispatch/failover.py",
             "        if self.active is None:\n            self.active, self.successor = wanted",
             "        if wanted is not None:\n            self.active, self.successor = wanted",
         ),
@@ -550,7 +550,7 @@ CATALOG: tuple[Mutant, ...] = (
         "dead_letter_fate_guessed",
         "a dead letter whose fate is unknown is taken for lost, and sent again",
         (
-            "broker/forwarding/forward_queue.py",
+            "broker/topic/forwarding/forward_queue.py",
             "        if producer.last_sequence_id >= plan.first_sequence_id + plan.count - 1:\n",
             "        if producer.last_sequence_id < 0:\n",
         ),
@@ -560,7 +560,7 @@ CATALOG: tuple[Mutant, ...] = (
         "dead_letter_acknowledged_before_stored",
         "a dead letter is acknowledged before the dead-letter topic has stored it",
         (
-            "broker/forwarding/forward_queue.py",
+            "broker/topic/forwarding/forward_queue.py",
             "            await producer.publish(encoded)\n",
             "            await self._acknowledge(plan)\n"
             "            await producer.publish(encoded)\n",
@@ -571,7 +571,7 @@ CATALOG: tuple[Mutant, ...] = (
         "waiting_counts_as_delivered",
         "messages that a lost worker only prefetched count as delivered and become dead letters",
         (
-            "broker/dispatch/outcomes.py",
+            "broker/topic/dispatch/outcomes.py",
             "            self.take_back(consumer, key, -1, LOST)\n",
             "            self.take_back(consumer, key, -1, LEFT)\n",
         ),
@@ -581,7 +581,7 @@ CATALOG: tuple[Mutant, ...] = (
         "death_in_hand_not_counted",
         "the message that a lost worker was handling never counts, so it kills every worker",
         (
-            "broker/dispatch/outcomes.py",
+            "broker/topic/dispatch/outcomes.py",
             "                self.take_back(consumer, key, known, LEFT)\n",
             "                self.take_back(consumer, key, known, LOST)\n",
         ),
@@ -601,7 +601,7 @@ CATALOG: tuple[Mutant, ...] = (
         "fired_past_what_is_in_flight",
         "due messages overtake records whose write is in flight",
         (
-            "broker/schedule/core.py",
+            "broker/topic/schedule/core.py",
             "        barrier = self._in_flight.barrier\n        messages: list[Due] = []\n",
             "        barrier = None\n        messages: list[Due] = []\n",
         ),
@@ -611,7 +611,7 @@ CATALOG: tuple[Mutant, ...] = (
         "run_covers_what_came_later",
         "a run is said to cover messages that came in while it was written",
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "            return Covered(self._positions.position, self.core.stored_sequence)\n",
             "            before = Covered(self._positions.position, self.core.stored_sequence)\n"
             "        await self._clock.sleep(0.05)\n"
@@ -634,7 +634,7 @@ CATALOG: tuple[Mutant, ...] = (
         "tombstones_lost_in_a_merge",
         "a merge drops tombstones of messages that are in other runs",
         (
-            "broker/schedule/compaction.py",
+            "broker/topic/schedule/compaction.py",
             "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
             "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n",
         ),
@@ -644,7 +644,7 @@ CATALOG: tuple[Mutant, ...] = (
         "tombstones_not_replayed",
         "a new owner forgets which messages in runs were cancelled or moved since",
         (
-            "broker/schedule/core.py",
+            "broker/topic/schedule/core.py",
             "            case Cancelled(_, targets):\n",
             "            case Cancelled(_, targets) if self.runs:\n"
             "                pass\n"
@@ -656,7 +656,7 @@ CATALOG: tuple[Mutant, ...] = (
         "scheduled_batches_not_replayed",
         "dedup of the schedule is not rebuilt from its records at a takeover",
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "            self._positions.sources.replay(\n",
             "            (lambda *_: None)(\n",
         ),
@@ -666,12 +666,12 @@ CATALOG: tuple[Mutant, ...] = (
         "schedule_trimmed_by_its_end",
         "ledgers of the schedule are deleted although their messages still wait",
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "unneeded = min(self._positions.durable_position, self._before(self.core.oldest))",
             "unneeded = self._positions.durable_position",
         ),
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "            unneeded = min(unneeded, self._before(oldest))\n",
             "",
         ),
@@ -681,7 +681,7 @@ CATALOG: tuple[Mutant, ...] = (
         "moved_message_stays",
         "a message that is moved waits under its former time as well",
         (
-            "broker/schedule/core.py",
+            "broker/topic/schedule/core.py",
             "        self._withdraw(target, record)\n        self.history.moved(",
             "        self.history.moved(",
         ),
@@ -691,7 +691,7 @@ CATALOG: tuple[Mutant, ...] = (
         "floor_of_the_schedule_ignored",
         "a message is ordered before fired ones, so a new owner considers it fired",
         (
-            "broker/schedule/core.py",
+            "broker/topic/schedule/core.py",
             "        return max(self.taken_up_to.due_ms, self._held_back_ms, 0)\n",
             "        return 0\n",
         ),
@@ -701,7 +701,7 @@ CATALOG: tuple[Mutant, ...] = (
         "fired_by_the_next_tick",
         "messages that are due before the next timer fire early",
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "            taken = self.core.take(\n                now_ms,",
             "            taken = self.core.take(\n                now_ms + LOOK_AHEAD_EVERY_MS,",
         ),
@@ -711,7 +711,7 @@ CATALOG: tuple[Mutant, ...] = (
         "what_goes_to_a_run_is_unknown",
         "a message that is flushed to a run during a search is reported as unknown",
         (
-            "broker/schedule/requests.py",
+            "broker/topic/schedule/requests.py",
             "                if known is None and place not in in_runs:\n",
             "                if known is None and place is None:\n",
         ),
@@ -721,7 +721,7 @@ CATALOG: tuple[Mutant, ...] = (
         "cancelled_message_listed",
         "a listing misses tombstones that were flushed while it read the runs",
         (
-            "broker/schedule/schedule.py",
+            "broker/topic/schedule/schedule.py",
             "            if runs != list(core.runs.values()):\n                bound = after",
             "            if len(runs) > len(core.runs):\n                bound = after",
         ),
@@ -730,7 +730,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "run_dropped_while_it_is_merged",
         "a fully fired run is dropped during its merge, which is then retried for ever",
-        ("broker/schedule/compaction.py", " or run.ledger_id in self._merged\n", "\n"),
+        ("broker/topic/schedule/compaction.py", " or run.ledger_id in self._merged\n", "\n"),
         workload="cluster",
     ),
     _mutant(
@@ -766,7 +766,7 @@ CATALOG: tuple[Mutant, ...] = (
         "balance_swaps_roles",
         "the leader makes moves that gain nothing, so topics never come to rest",
         (
-            "broker/balance/decision.py",
+            "broker/cluster/balance/decision.py",
             "topic.load <= LARGEST_SHARE * difference and gain > best_gain",
             "difference > 0",
         ),
@@ -775,7 +775,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "balance_never_starts",
         "the leader forgets since when the load is uneven, so it never starts to balance",
-        ("broker/balance/decision.py", "History(since_s, False,", "History(None, False,"),
+        ("broker/cluster/balance/decision.py", "History(since_s, False,", "History(None, False,"),
         workload="cluster",
     ),
     _mutant(
@@ -833,7 +833,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_stored_again",
         "G1: a new owner forgets the watermarks of the entries after the checkpoint",
         (
-            "broker/state/replication_state.py",
+            "broker/topic/state/replication_state.py",
             "            self._add(*entry)\n",
             "            pass\n",
         ),
@@ -843,7 +843,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_in_flight_stored_again",
         "G1: a copy that is still being written is not recognised",
         (
-            "broker/replication/receiver.py",
+            "broker/topic/replication/receiver.py",
             "self._appended[ledger] = _Appended(end, self._entries, self._records)",
             "pass",
         ),
@@ -859,7 +859,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_returns_to_origin",
         "G2: a ring sends messages back to where they came from",
         (
-            "broker/replication/routes.py",
+            "broker/topic/replication/routes.py",
             "(self.ring and cluster_of(origin) not in (self.peer, HERE))",
             "self.ring",
         ),
@@ -868,14 +868,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "values_are_not_compared",
         "G11: a link replicates only the log",
-        ("broker/replication/value_sender.py", "await self._settle(table)", "pass"),
+        ("broker/topic/replication/value_sender.py", "await self._settle(table)", "pass"),
         workload="values",
     ),
     _mutant(
         "values_are_delivered_again",
         "G11: a subscription gets a value that it has consumed",
         (
-            "broker/replication/value_receiver.py",
+            "broker/topic/replication/value_receiver.py",
             "delivered |= wanted[0] << index",
             "pass",
         ),
@@ -885,7 +885,7 @@ CATALOG: tuple[Mutant, ...] = (
         "values_replace_newer_ones",
         "G11: the older of two values from one origin wins",
         (
-            "broker/replication/value_choice.py",
+            "broker/topic/replication/value_choice.py",
             "Choice.TAKE if _is_newer(offered, own, history) else Choice.KEEP",
             "Choice.KEEP if _is_newer(offered, own, history) else Choice.TAKE",
         ),
@@ -894,32 +894,40 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "values_return_after_deletion",
         "G12: a restored cluster brings back a key whose tombstone is gone",
-        ("broker/replication/value_choice.py", "return Choice.DELETED", "return Choice.TAKE"),
+        ("broker/topic/replication/value_choice.py", "return Choice.DELETED", "return Choice.TAKE"),
         workload="values",
     ),
     _mutant(
         "copy_confirmed_before_durable",
         "G3: a frame is confirmed when it arrives",
-        ("broker/replication/receiver.py", "await self._until_stored(entries, records)", "pass"),
+        (
+            "broker/topic/replication/receiver.py",
+            "await self._until_stored(entries, records)",
+            "pass",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_trimmed_before_sent",
         "G3: trimming does not wait for peers",
-        ("broker/topic/holds.py", "Hold(PEER, peer, floor)", "Hold(PEER, peer, floor, False)"),
+        (
+            "broker/topic/retention/holds.py",
+            "Hold(PEER, peer, floor)",
+            "Hold(PEER, peer, floor, False)",
+        ),
         workload="sites",
     ),
     _mutant(
         "copy_of_schedule_trimmed",
         "G3: the schedule deletes records that a peer has not got",
-        ("broker/schedule/schedule.py", ", *self._replication.unsent_records_after]", "]"),
+        ("broker/topic/schedule/schedule.py", ", *self._replication.unsent_records_after]", "]"),
         workload="sites",
     ),
     _mutant(
         "copy_of_fired_entry",
         "G4: entries that a schedule fired are copied as well",
         (
-            "broker/replication/selection.py",
+            "broker/topic/replication/selection.py",
             "continue\n            mask ^= 1 << index\n",
             "continue\n",
         ),
@@ -928,26 +936,26 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_cut_loses_its_ids",
         "G1: the pieces of a cut batch all get the number of its first message",
-        ("broker/replication/selection.py", "number=number + index", "number=number"),
+        ("broker/topic/replication/selection.py", "number=number + index", "number=number"),
         workload="sites",
     ),
     _mutant(
         "copy_id_repeats_after_restore",
         "G8: a restored cluster gives new messages the origin ids of those it has lost",
-        ("broker/replication/own_ids.py", "replica.clock.wall_ms() * LEDGERS_PER_MS", "0"),
+        ("broker/topic/replication/own_ids.py", "replica.clock.wall_ms() * LEDGERS_PER_MS", "0"),
         workload="sites",
     ),
     _mutant(
         "copy_not_sent_again_after_restore",
         "G9: a link does not notice that the peer has lost confirmed messages",
-        ("broker/replication/comparison.py", "and (lost or is_first)", "and is_first"),
+        ("broker/topic/replication/comparison.py", "and (lost or is_first)", "and is_first"),
         workload="sites",
     ),
     _mutant(
         "copy_not_returned_to_restored_origin",
         "G9: a restored cluster does not get its own former messages back",
         (
-            "broker/replication/comparison.py",
+            "broker/topic/replication/comparison.py",
             "return created_ms_of(origin) > ended_ms",
             "return False",
         ),
@@ -957,7 +965,7 @@ CATALOG: tuple[Mutant, ...] = (
         "shared_ack_does_not_wait",
         "G5: an acknowledgement that arrives before its message is dropped",
         (
-            "broker/replication/shared_subscriptions.py",
+            "broker/topic/replication/shared_subscriptions.py",
             "self._hold(subscription.name, spans)",
             "pass",
         ),
@@ -966,20 +974,20 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "shared_acks_not_sent_again",
         "G5: acknowledgements on a lost link count as sent",
-        ("broker/replication/sender.py", "self._changes.reset()", "pass"),
+        ("broker/topic/replication/sender.py", "self._changes.reset()", "pass"),
         workload="sites",
     ),
     _mutant(
         "shared_start_acknowledges",
         "G6: a new subscription at the latest message clears the peer's backlog",
-        ("broker/replication/shared_subscriptions.py", "if not shared.adopted:", "if False:"),
+        ("broker/topic/replication/shared_subscriptions.py", "if not shared.adopted:", "if False:"),
         workload="sites",
     ),
     _mutant(
         "shared_seek_undone",
         "G6: acknowledgements from before a seek are applied after it",
         (
-            "broker/replication/shared_subscriptions.py",
+            "broker/topic/replication/shared_subscriptions.py",
             "return shared is not None and update.generation < shared.generation",
             "return False",
         ),
@@ -988,14 +996,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "complete_before_sent",
         "G7: a time is claimed before the messages up to it are sent",
-        ("broker/replication/sender.py", " and self._has_sent(self._claims[0].end)", ""),
+        ("broker/topic/replication/sender.py", " and self._has_sent(self._claims[0].end)", ""),
         workload="sites",
     ),
     _mutant(
         "complete_by_former_owner",
         "G7: an owner that was replaced keeps claiming times",
         (
-            "broker/replication/sender.py",
+            "broker/topic/replication/sender.py",
             "await replica.record_durably(state.cursors[self._route.peer])",
             "pass",
         ),
@@ -1004,14 +1012,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_old_layout_accepted",
         "Z1: a partition stores batches that were routed by an earlier layout",
-        ("broker/publishing/publishing.py", "if session.outdated:", "if False:"),
+        ("broker/topic/publishing/publishing.py", "if session.outdated:", "if False:"),
         workload="resize",
     ),
     _mutant(
         "resize_duplicate_refused",
         "Z1: a stored batch is refused when it is resent, and so routed again",
         (
-            "broker/publishing/publishing.py",
+            "broker/topic/publishing/publishing.py",
             "        source = session.source\n",
             "        source = session.source\n"
             "        if session.outdated and self._refuses(session, receipt):\n"
@@ -1032,7 +1040,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_released_early",
         "Z2: producers use the new layout before all partitions have their marks",
-        ("broker/administration/resizing.py", "replace(layout, changing=True)", "layout"),
+        ("broker/service/administration/resizing.py", "replace(layout, changing=True)", "layout"),
         workload="resize",
     ),
     _mutant(
@@ -1048,19 +1056,23 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_passes_alone",
         "Z3: a subscription passes a mark without the other partitions",
-        ("broker/catalog/epoch_progress.py", "if epochs[name] < epoch", "if False"),
+        ("broker/cluster/catalog/epoch_progress.py", "if epochs[name] < epoch", "if False"),
         workload="resize",
     ),
     _mutant(
         "resize_peer_not_awaited",
         "Z4: the peer starts its epoch before it has the earlier messages",
-        ("broker/replication/layout_order.py", "await site.until_reached(wait)", "pass"),
+        ("broker/topic/replication/layout_order.py", "await site.until_reached(wait)", "pass"),
         workload="resize",
     ),
     _mutant(
         "resize_peer_not_told",
         "Z4: the peer gets no mark between the messages of two layouts",
-        ("broker/replication/layout_order.py", "shape_of(replica, versions)", "shape_of(replica)"),
+        (
+            "broker/topic/replication/layout_order.py",
+            "shape_of(replica, versions)",
+            "shape_of(replica)",
+        ),
         workload="resize",
     ),
     _mutant(
@@ -1083,7 +1095,7 @@ CATALOG: tuple[Mutant, ...] = (
         "resize_added_again_unsubscribed",
         "Z6: a partition that is added again lacks a subscription",
         (
-            "broker/catalog/topic_subscriptions.py",
+            "broker/cluster/catalog/topic_subscriptions.py",
             "(may_be_new or name.partition >= record.partitions)",
             "name.partition >= record.partitions",
         ),
@@ -1093,7 +1105,7 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_valid_before_stored",
         "C1: a run counts before its entries are stored",
         (
-            "broker/compaction/rewrite.py",
+            "broker/topic/compaction/rewrite.py",
             "            await writer.close()\n",
             '            writer.abandon("")\n',
         ),
@@ -1103,7 +1115,7 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_not_resumed",
         "C1: a new owner does not finish an interrupted compaction",
         (
-            "broker/compaction/compactor.py",
+            "broker/topic/compaction/compactor.py",
             "if is_due and (state.target or state.unfinished is not None or expiry):",
             "if is_due and state.target and state.unfinished is None:",
         ),
@@ -1113,7 +1125,7 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_keeps_old_values",
         "C2: values of the old run survive newer ones",
         (
-            "broker/compaction/survivors.py",
+            "broker/topic/compaction/survivors.py",
             "entry.kept & ~self._superseded(entry, found)",
             "entry.kept",
         ),
@@ -1123,7 +1135,7 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_drops_newest",
         "C2: the older message of a key wins",
         (
-            "broker/compaction/survivors.py",
+            "broker/topic/compaction/survivors.py",
             "states[previous - start] = _SUPERSEDED",
             "states[ordinal - start] = _SUPERSEDED",
         ),
@@ -1132,14 +1144,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "compaction_drops_last_message",
         "C2: the run may end before the messages that it replaces",
-        ("broker/compaction/survivors.py", "        kept |= pinned & ~entry.removed\n", ""),
+        ("broker/topic/compaction/survivors.py", "        kept |= pinned & ~entry.removed\n", ""),
         workload="compaction",
     ),
     _mutant(
         "compaction_tombstones_not_retained",
         "C3: a tombstone goes before its retention ends",
         (
-            "broker/compaction/survivors.py",
+            "broker/topic/compaction/survivors.py",
             "rules.now_ms - compacted_ms >= rules.retention_ms",
             "True",
         ),
@@ -1148,20 +1160,20 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "compaction_tombstones_ignore_subscriptions",
         "C3: a tombstone goes before a subscription has it",
-        ("broker/compaction/survivors.py", "entry.end_ordinal <= rules.consumed", "True"),
+        ("broker/topic/compaction/survivors.py", "entry.end_ordinal <= rules.consumed", "True"),
         workload="compaction",
     ),
     _mutant(
         "compaction_tombstones_always_hidden",
         "C4: a reader that is behind gets no tombstones",
-        ("broker/log/compacted_log.py", "one.first_ordinal < self._tombstones_from", "True"),
+        ("broker/topic/log/compacted_log.py", "one.first_ordinal < self._tombstones_from", "True"),
         workload="compaction",
     ),
     _mutant(
         "compaction_gaps_unacknowledged",
         "C4: removed entries stay in the backlog",
         (
-            "broker/log/filtered_log.py",
+            "broker/topic/log/filtered_log.py",
             "self._host.acknowledge_removed(first, entry.first_ordinal)",
             "pass",
         ),
@@ -1171,18 +1183,18 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_retention_does_not_wait",
         "C5: retention deletes uncompacted messages",
         (
-            "broker/topic/holds.py",
+            "broker/topic/retention/holds.py",
             "(uncompacted := topic.compactor.needed_from) is not None:",
             "False:",
         ),
-        ("broker/topic/retention.py", " or compactor.needed_from is None:", " or True:"),
+        ("broker/topic/retention/retention.py", " or compactor.needed_from is None:", " or True:"),
         workload="compaction",
     ),
     _mutant(
         "compaction_erases_nothing",
         "C6: a replaced value stays readable in the log",
         (
-            "broker/log/compacted_blocks.py",
+            "broker/topic/log/compacted_blocks.py",
             "kept.get(one.first_ordinal, 0)",
             "kept.get(one.first_ordinal, -1)",
         ),
@@ -1191,14 +1203,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "compaction_run_outlives_later_messages",
         "C7: retention deletes an update, and keeps the compacted value before it",
-        ("broker/topic/retention.py", " or compactor.needed_from is None:", " or True:"),
+        ("broker/topic/retention/retention.py", " or compactor.needed_from is None:", " or True:"),
         workload="compaction",
     ),
     _mutant(
         "compaction_backlog_dropped_with_log",
         "C5: a subscription loses its compacted backlog with the log",
         (
-            "broker/topic/retention.py",
+            "broker/topic/retention/retention.py",
             "if run is None or (subscription.consumers",
             "if True or (subscription.consumers",
         ),
@@ -1208,7 +1220,7 @@ CATALOG: tuple[Mutant, ...] = (
         "pulsar_low_id_is_a_duplicate",
         "P1: a batch by key is dropped because a higher id is stored",
         (
-            "broker/publishing/unordered_ids.py",
+            "broker/topic/publishing/unordered_ids.py",
             "if is_stored else None",
             "",
         ),
@@ -1217,20 +1229,20 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "pulsar_renumbered_batch_dropped",
         "P1: a new producer's batch is dropped because its name has stored that sequence id",
-        ("broker/publishing/renumbering.py", " and is_resent(found):", ":"),
+        ("broker/topic/publishing/renumbering.py", " and is_resent(found):", ":"),
         workload="pulsar",
     ),
     _mutant(
         "pulsar_first_chunk_takes_the_id",
         "P1: later chunks count as duplicates of the first",
-        ("broker/publishing/unordered_ids.py", "if not is_complete:", "if False:"),
+        ("broker/topic/publishing/unordered_ids.py", "if not is_complete:", "if False:"),
         workload="pulsar",
     ),
     _mutant(
         "pulsar_repeated_chunk_delivered",
         "P2: a chunk that was stored twice makes the client discard its message",
         (
-            "broker/dispatch/chunk_tracker.py",
+            "broker/topic/dispatch/chunk_tracker.py",
             "if earlier < ordinal and chunk.checksum:",
             "if False:",
         ),
@@ -1239,14 +1251,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "pulsar_cumulative_covers_chunks",
         "P3: a cumulative acknowledgement removes the first chunks of a later message",
-        ("broker/subscriptions/acknowledging.py", "if not (kept or left_out):", "if True:"),
+        ("broker/topic/subscriptions/acknowledging.py", "if not (kept or left_out):", "if True:"),
         workload="pulsar",
     ),
     _mutant(
         "kafka_gap_accepted",
         "K1: a batch is stored ahead of one that was refused",
         (
-            "broker/publishing/strict_ids.py",
+            "broker/topic/publishing/strict_ids.py",
             "    behind = (following - first) % WRAP\n",
             "    if first > following:\n"
             "        return (at := epoch * EPOCH_UNIT + first), at + count - 1\n"
@@ -1257,14 +1269,18 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "kafka_new_epoch_is_a_duplicate",
         "K1: the first batch of a higher epoch is taken for an old one",
-        ("broker/publishing/strict_ids.py", "start = epoch * EPOCH_UNIT + first", "start = first"),
+        (
+            "broker/topic/publishing/strict_ids.py",
+            "start = epoch * EPOCH_UNIT + first",
+            "start = first",
+        ),
         workload="kafka",
     ),
     _mutant(
         "kafka_policy_stops_deduplication",
         "K1: an idempotent producer is deduplicated only if the policy is on",
         (
-            "broker/publishing/publishing.py",
+            "broker/topic/publishing/publishing.py",
             "deduplication or session.is_strict)",
             "deduplication)",
         ),
@@ -1274,7 +1290,7 @@ CATALOG: tuple[Mutant, ...] = (
         "kafka_commit_confirmed_early",
         "K5: a commit is confirmed before it is durable",
         (
-            "broker/groups/coordinator.py",
+            "broker/features/groups/coordinator.py",
             "await done(partial(self._write, self._committed(name, commits)))",
             "self._write(self._committed(name, commits))",
         ),
@@ -1284,7 +1300,7 @@ CATALOG: tuple[Mutant, ...] = (
         "kafka_removed_member_commits",
         "K5: a member that the group has removed moves the offset back",
         (
-            "broker/groups/group.py",
+            "broker/features/groups/group.py",
             "if caller.generation < 0 and self._state is GroupState.EMPTY:",
             "if True:",
         ),
@@ -1294,7 +1310,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_participant_not_stored",
         "X1: the next coordinator does not know a participant, and commits without it",
         (
-            "broker/transactions/coordinator.py",
+            "broker/features/transactions/coordinator.py",
             "        records: list[CoordinatorRecord] = [*added(number, new), *noted]\n",
             "        transaction.participants.update(dict.fromkeys(new))\n"
             "        records: list[CoordinatorRecord] = [*noted]\n",
@@ -1305,7 +1321,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_join_not_stored",
         "X1: a participant's next owner does not know the transaction, and hides its messages",
         (
-            "broker/transactions/participant.py",
+            "broker/features/transactions/participant.py",
             "await self._store([TransactionJoined(info)] if is_new else [])",
             "is_new and self._state.apply(TransactionJoined(info))",
         ),
@@ -1315,7 +1331,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_batch_after_the_end",
         "X2: a batch of a transaction that has ended is appended as an ordinary one",
         (
-            "broker/publishing/publishing.py",
+            "broker/topic/publishing/publishing.py",
             "first + header.count)\n            return True\n",
             "first + header.count)\n        if found is None or found.status is Status.OPEN:\n"
             "            return True\n",
@@ -1326,7 +1342,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_open_messages_delivered",
         "X5: consumers read past an open transaction in the tail cache",
         (
-            "broker/log/log_reader.py",
+            "broker/topic/log/log_reader.py",
             "min(self.limit, self.log.transactions.open_from)",
             "self.limit",
         ),
@@ -1336,7 +1352,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_aborted_read_from_bookies",
         "X5: aborted messages are skipped only in the tail cache",
         (
-            "broker/log/topic_log.py",
+            "broker/topic/log/topic_log.py",
             "return [*map(self._checked, found)] if self.transactions.aborted else found",
             "return found",
         ),
@@ -1346,7 +1362,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_snapshot_forgets_aborts",
         "X5: aborted messages appear after a snapshot and a change of owner",
         (
-            "broker/state/transaction_state.py",
+            "broker/topic/state/transaction_state.py",
             "yield from range_records(0, self.aborted.between())",
             "pass",
         ),
@@ -1356,7 +1372,7 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_acknowledged_message_accepted",
         "X6: a transaction acknowledges a message that a committed one has acknowledged",
         (
-            "broker/transactions/acknowledgements.py",
+            "broker/features/transactions/acknowledgements.py",
             "if mask & subscription.cursor.mask(first, one.messages):",
             "if False:",
         ),
@@ -1365,14 +1381,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "txn_cumulative_covers_aborted",
         "X8: the acknowledgement of a prefetched message covers the inputs of an abort",
-        ("broker/subscriptions/aborts.py", "if not self._aborts:", "if True:"),
+        ("broker/topic/subscriptions/aborts.py", "if not self._aborts:", "if True:"),
         workload="transactions",
     ),
     _mutant(
         "txn_old_epoch_not_fenced",
         "X7: a producer goes on after another has taken its transactional id",
         (
-            "broker/transactions/transactional_ids.py",
+            "broker/features/transactions/transactional_ids.py",
             "if stored.producer != producer:",
             "if False:",
         ),
@@ -1381,14 +1397,18 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "txn_both_decisions_confirmed",
         "X3: a request to end is confirmed although the transaction has ended the other way",
-        ("broker/transactions/coordinator.py", "        _check_status(transaction, status)\n", ""),
+        (
+            "broker/features/transactions/coordinator.py",
+            "        _check_status(transaction, status)\n",
+            "",
+        ),
         workload="transactions",
     ),
     _mutant(
         "txn_outcome_not_stored",
         "X4: a participant's next owner asks about a commit that the coordinator has forgotten",
         (
-            "broker/transactions/participant.py",
+            "broker/features/transactions/participant.py",
             "await done(partial(host.write_state, transaction.ending))",
             "await host.write_checkpoint()",
         ),
@@ -1398,7 +1418,7 @@ CATALOG: tuple[Mutant, ...] = (
         "queues_route_without_lease",
         "Q1: a broker routes by its copy after its lease has ended",
         (
-            "broker/exchanges/follower.py",
+            "broker/features/queues/exchanges/follower.py",
             "self._lease_end_s = asked_s + USED_LEASE_S",
             "self._lease_end_s = asked_s + 1e9",
         ),
@@ -1408,7 +1428,7 @@ CATALOG: tuple[Mutant, ...] = (
         "queues_lease_without_write",
         "Q1: a coordinator that was replaced goes on granting leases",
         (
-            "broker/queues/leases.py",
+            "broker/features/queues/leases.py",
             "        self._confirm_ownership(written)\n",
             "        written(None) if lease.version == version and self._store.has_leases else"
             " self._confirm_ownership(written)\n",
@@ -1418,14 +1438,18 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "queues_change_confirmed_early",
         "Q2: a change is confirmed before each broker has applied it",
-        ("broker/queues/leases.py", "max([self._earlier_end_s, *behind])", "self._earlier_end_s"),
+        (
+            "broker/features/queues/leases.py",
+            "max([self._earlier_end_s, *behind])",
+            "self._earlier_end_s",
+        ),
         workload="queues",
     ),
     _mutant(
         "queues_change_not_durable",
         "Q2: a change is sent and confirmed before it is durable",
         (
-            "broker/queues/leases.py",
+            "broker/features/queues/leases.py",
             "self._write(change, written)",
             "written(None)\n        self._write(change, lambda _error: None)",
         ),
@@ -1434,20 +1458,28 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "queues_earlier_leases_ignored",
         "Q3: a new coordinator confirms a change while its predecessor's leases last",
-        ("broker/queues/leases.py", "max([self._earlier_end_s, *behind])", "max([0, *behind])"),
+        (
+            "broker/features/queues/leases.py",
+            "max([self._earlier_end_s, *behind])",
+            "max([0, *behind])",
+        ),
         workload="queues",
     ),
     _mutant(
         "queues_change_not_finished",
         "Q4: a new coordinator does not finish the creation or deletion of a queue",
-        ("broker/queues/coordinator.py", "if queue.state is not QueueState.ACTIVE:", "if False:"),
+        (
+            "broker/features/queues/coordinator.py",
+            "if queue.state is not QueueState.ACTIVE:",
+            "if False:",
+        ),
         workload="queues",
     ),
     _mutant(
         "queues_first_target_confirms",
         "Q5: a publish is confirmed when one of its targets has stored it",
         (
-            "broker/exchanges/router.py",
+            "broker/features/queues/exchanges/router.py",
             "if not (missing := missing - 1):",
             "if (missing := missing - 1) == len(queues) - 1:",
         ),
@@ -1457,12 +1489,12 @@ CATALOG: tuple[Mutant, ...] = (
         "queues_repeated_batch_stored",
         "Q5: a batch without a response is repeated with new sequence ids",
         (
-            "broker/exchanges/appender.py",
+            "broker/features/queues/exchanges/appender.py",
             "            self._next_sequence_id += len(taken)\n",
             "            self._next_sequence_id += len(taken)\n            self._last = taken\n",
         ),
         (
-            "broker/exchanges/appender.py",
+            "broker/features/queues/exchanges/appender.py",
             "        if not self._is_busy:\n            self._send()\n",
             "        if not self._is_busy:\n            self._send()\n"
             "        else:\n"
@@ -1475,7 +1507,7 @@ CATALOG: tuple[Mutant, ...] = (
         "queues_dead_letter_acknowledged_first",
         "Q6: a dead letter is acknowledged before its targets have stored it",
         (
-            "broker/queues/dead_letters.py",
+            "broker/features/queues/dead_letters.py",
             "            self._parts.append(part)\n",
             "            self._parts.append(part)\n"
             "            self._subscription.acknowledge_skipped(entry, mask)\n",
@@ -1506,7 +1538,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_rest_of_log_not_routed",
         "T1: a new owner routes only the messages that it stores itself",
         (
-            "broker/mqtt/coordinator.py",
+            "broker/features/mqtt/coordinator.py",
             "        fetcher = self._host.open_fetcher()\n",
             "        fetcher = self._host.open_fetcher()\n"
             "        self._store.routed_ordinal = loaded_ordinal\n",
@@ -1517,7 +1549,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_packet_id_only_in_memory",
         "T2: the next owner does not know the packet ids of stored messages",
         (
-            "broker/mqtt/routing.py",
+            "broker/features/mqtt/routing.py",
             "heading.packet_id, True), publisher.is_persistent",
             "heading.packet_id, True), False",
         ),
@@ -1527,7 +1559,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_sent_before_durable",
         "T3: events are sent before the changes that they rest on are durable",
         (
-            "broker/mqtt/journal.py",
+            "broker/features/mqtt/journal.py",
             "            self._waiting.append([outgoing])\n",
             "            self._waiting.append([])\n            _send(outgoing)\n",
         ),
@@ -1537,7 +1569,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_lagging_session_trimmed",
         "T4: retention does not keep what a lagging session has yet to match",
         (
-            "broker/state/mqtt_store.py",
+            "broker/features/mqtt/store.py",
             "ordinals.append(self.lagging_from)",
             "pass",
         ),
@@ -1547,7 +1579,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_connect_overtakes_will",
         "T5: a connection is accepted while the will of the one before is being stored",
         (
-            "broker/mqtt/clients.py",
+            "broker/features/mqtt/clients.py",
             "(busy := self._busy.get(wanted.client_id)) is not None:",
             "busy := None:",
         ),
@@ -1557,7 +1589,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_will_published_again",
         "T5: a new owner does not notice that the log has a will",
         (
-            "broker/mqtt/routing.py",
+            "broker/features/mqtt/routing.py",
             'self._journal.change(publisher.opened._replace(will=b""))',
             "pass",
         ),
@@ -1566,14 +1598,14 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "mqtt_goodbye_keeps_will",
         "T5: a DISCONNECT does not discard the will",
-        ("broker/mqtt/clients.py", 'opened = opened._replace(will=b"")', "pass"),
+        ("broker/features/mqtt/clients.py", 'opened = opened._replace(will=b"")', "pass"),
         workload="mqtt",
     ),
     _mutant(
         "half_rollback_unconditional",
         "H2: a rollback cancels a message whose commit was stored while the rollback waited",
         (
-            "broker/schedule/requests.py",
+            "broker/topic/schedule/requests.py",
             "if only_from is not None and (known is None or known.mark != only_from):\n"
             "                    others[place] = None",
             "if False:\n                    others[place] = None",
@@ -1584,7 +1616,7 @@ CATALOG: tuple[Mutant, ...] = (
         "half_commit_can_be_undone",
         "H2: a rollback cancels a committed message that is not in the log yet",
         (
-            "broker/schedule/half_messages.py",
+            "broker/topic/schedule/half_messages.py",
             "if decision is not Decision.RECALL and not is_undecided:",
             "if decision is Decision.COMMIT and not is_undecided:",
         ),
@@ -1594,7 +1626,7 @@ CATALOG: tuple[Mutant, ...] = (
         "half_message_becomes_due",
         "H1: a half message is delivered when its decision is overdue",
         (
-            "broker/schedule/core.py",
+            "broker/topic/schedule/core.py",
             "        if head[0] <= now_ms:\n",
             "        if head[0] % (1 << 62) <= now_ms:\n",
         ),
@@ -1620,7 +1652,7 @@ CATALOG: tuple[Mutant, ...] = (
         "restore_gap_stops_the_cursor",
         "M19: a subscription that was behind never passes the gap",
         (
-            "broker/state/cursor.py",
+            "broker/topic/state/cursor.py",
             "self._floor = self.gaps.skip(self._floor)",
             "pass",
         ),

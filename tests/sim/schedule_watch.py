@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from broker.schedule.interface import ScheduleResult
-from broker.schedule.records import BatchScheduled, Cancelled, Target, decode_schedule_record
+from broker.topic.schedule.interface import ScheduleResult
+from broker.topic.schedule.records import BatchScheduled, Cancelled, Target, decode_schedule_record
 from ledger.wire import AddRequest
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
 from metadata.topics import TopicRecord

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from broker.api import MessagePosition, SubscriptionKind
-from broker.dispatch.consumer_session import ConsumerSession
+from broker.api.requests import MessagePosition, SubscriptionKind
+from broker.topic.dispatch.consumer_session import ConsumerSession
 from tests.sim.keyed_watch import Delivered, KeyedWatch
 
 

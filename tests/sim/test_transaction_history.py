@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from broker.transaction_api import Status
+from broker.api.transactions import Status
 from tests.sim.transactions.history import KEYS, Scan, TransactionHistory, key_of
 
 OFFSETS = count()

@@ -8,15 +8,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
-from broker.protocol_handler import HandlerContext
+from broker.features.queues.context import future_of
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.channel import Channel
 from broker.protocols.amqp.errors import Code, Refusal, described
 from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
+from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, too_many_connections
-from broker.queues.context import future_of
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle

@@ -10,17 +10,17 @@ from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from broker.access.rules import CONSUME
-from broker.exchange_requests import REPLY_PREFIX, REPLY_TO
-from broker.exchanges.receiver import Held, Kind, Receiver
+from broker.cluster.links.link_pb2 import Attach, Outcome
+from broker.features.queues.exchanges.receiver import Held, Kind, Receiver
+from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.table import decode_table
+from broker.features.queues.routing.values import Queue
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code, Refusal
 from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
-from broker.queues.link_pb2 import Attach, Outcome
-from broker.routing.message import Message
-from broker.routing.table import decode_table
-from broker.routing.values import Queue
 from magnetar.abridge import quoted
 from magnetar.errors import AlreadyClosed, ConsumerBusy, InvalidArgument, MagnetarError
 from metadata.brokers import AMQP

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.exchange_requests import REPLY_PREFIX, REPLY_TO
+from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
+from broker.features.queues.routing.values import Binding, Exchange, Queue, QueueCounts
 from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
-from broker.routing.values import Binding, Exchange, Queue, QueueCounts
 from magnetar.errors import ResourceNotFound
 
 

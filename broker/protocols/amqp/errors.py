@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
-from broker.api import NotServing
-from broker.routing.table import MAX_SHORT_STRING_BYTES
+from broker.api.requests import NotServing
+from broker.features.queues.routing.table import MAX_SHORT_STRING_BYTES
 from magnetar import errors
 
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from broker.protocol_handler import HandlerContext
 from broker.protocols.amqp.connection import Connection
+from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import AMQP
 

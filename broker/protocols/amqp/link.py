@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from broker.broker import Broker
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.table import Table
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.tcp_port import WriteBuffer, certificate_of, peer_of
-from broker.routing.message import Message
-from broker.routing.table import Table
+from broker.service.broker import Broker
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from metadata.brokers import AMQP

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp.errors import Code, Refusal
 from broker.protocols.amqp.link import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import full_namespace, password_header
-from broker.routing.table import decode_table, encode_table
 from magnetar import __version__
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, TopicNotFound, Unauthorized

@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from broker.exchange_requests import REPLY_TO, check_size
-from broker.exchanges.appender import QueueFull
+from broker.features.queues.exchanges.appender import QueueFull
+from broker.features.queues.requests import REPLY_TO, check_size
+from broker.features.queues.routing.message import Message, Properties, Property, parse_properties
+from broker.features.queues.routing.values import Queue
 from broker.protocols.amqp.errors import Code, Refusal
 from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header
-from broker.routing.message import Message, Properties, Property, parse_properties
-from broker.routing.values import Queue
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
 

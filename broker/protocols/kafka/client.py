@@ -11,14 +11,14 @@ from typing import Any, Final, TypeVar
 
 from broker.access.audit import audited
 from broker.access.rules import Resource
-from broker.administration.requests import AdministrationApi, AuditEntry
-from broker.api import Principal, TopicDescription
-from broker.groups.coordinator import Coordinator
-from broker.internal_topics import stores_state
-from broker.protocol_handler import HandlerContext
+from broker.api.internal_topics import stores_state
+from broker.api.requests import Principal, TopicDescription
+from broker.features.groups.coordinator import Coordinator
 from broker.protocols.credentials import ConnectionCredentials
+from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import API_VERSIONS, Header
 from broker.protocols.kafka.errors import FAILURES
+from broker.service.administration.requests import AdministrationApi, AuditEntry
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound

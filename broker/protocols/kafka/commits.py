@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from broker.api import TopicDescription
-from broker.group_api import (
+from broker.api.requests import TopicDescription
+from broker.api.transactions import ProducerEpoch
+from broker.features.groups.api import (
     CONSUMER,
     NO_OFFSET,
     AssignedDescription,
@@ -15,13 +16,12 @@ from broker.group_api import (
     GroupError,
     Problem,
 )
-from broker.groups.coordinator import MAX_METADATA_BYTES
+from broker.features.groups.coordinator import MAX_METADATA_BYTES
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Code, code_of
 from broker.protocols.kafka.groups import topics_in
 from broker.protocols.kafka.messages import commits as wire
 from broker.protocols.kafka.messages.transactions import PartitionsResponse, TxnOffsetCommitRequest
-from broker.transaction_api import ProducerEpoch
 
 CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import APIS, SIZE, Header, parse_request, response_frame
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.cluster import Cluster

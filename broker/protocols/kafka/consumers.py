@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from broker.api import TopicDescription
-from broker.group_api import (
+from broker.api.requests import TopicDescription
+from broker.features.groups.api import (
     JOINING,
     AssignedDescription,
     Heartbeat,

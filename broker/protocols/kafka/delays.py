@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from broker.publishing.producer_session import ProducerSession
-from broker.publishing.strict_ids import has_batch_from, last_pushed
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.strict_ids import has_batch_from, last_pushed
 from magnetar.abridge import quoted
 from magnetar.entry import Codec, encode_batch, kafka
 from magnetar.errors import InvalidFrame, MessageTooLarge

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
-from broker.api import ChecksumMismatch, NotPermitted, OffsetOutOfRange
-from broker.group_api import GroupError, Problem
-from broker.publishing.strict_ids import OutOfOrder, StaleEpoch
-from broker.request_limits import shortened
-from broker.transaction_api import StillEnding, UnknownProducer
+from broker.api.request_limits import shortened
+from broker.api.requests import ChecksumMismatch, NotPermitted, OffsetOutOfRange
+from broker.api.transactions import StillEnding, UnknownProducer
+from broker.features.groups.api import GroupError, Problem
+from broker.topic.publishing.strict_ids import OutOfOrder, StaleEpoch
 from magnetar import errors
 from tenants.errors import PolicyError
 

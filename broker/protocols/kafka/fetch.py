@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from broker.access.rules import CONSUME, Resource
-from broker.fetching.fetcher import Fetcher
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.errors import FAILURES, READING, Code, Refusal, code_of
@@ -30,6 +29,7 @@ from broker.protocols.kafka.messages.records import (
     TrimmedTopic,
 )
 from broker.protocols.kafka.outbound import batch_of, marker_at
+from broker.topic.fetching.fetcher import Fetcher
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import yield_to_loop
 

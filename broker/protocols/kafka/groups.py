@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.group_api import (
+from broker.features.groups.api import (
     CONSUMER,
     AssignedDescription,
     Caller,

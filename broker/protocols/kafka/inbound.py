@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
-from broker.api import ChecksumMismatch
+from broker.api.requests import ChecksumMismatch
 from broker.protocols.kafka.errors import Code, Refusal
 from magnetar.entry import WireProtocol, encode_foreign, kafka
 from magnetar.errors import InvalidFrame

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from broker.access.rules import Resource, namespace_resource
+from broker.api.request_limits import shortened
 from broker.protocols.credentials import password_header
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
@@ -17,7 +18,6 @@ from broker.protocols.kafka.messages.cluster import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
-from broker.request_limits import shortened
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 

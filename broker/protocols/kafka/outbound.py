@@ -6,8 +6,8 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from broker.fetching.fetcher import Fetched
 from broker.protocols.kafka.codec import varint
+from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, Flag, kafka
 from magnetar.entry.convert import NULL_PROPERTY
 from magnetar.entry.headers import TAG_PROPERTY, Header, properties_of

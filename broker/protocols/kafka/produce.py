@@ -13,7 +13,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from broker.api import Access, Receipt
+from broker.api.requests import Access, Receipt
+from broker.api.transactions import ProducerEpoch
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.configs import produce_rules
@@ -25,9 +26,8 @@ from broker.protocols.kafka.messages.records import (
     ProduceRequest,
     ProduceResponse,
 )
-from broker.publishing.producer_session import ProducerSession
-from broker.publishing.strict_ids import WRAP, OutOfOrder, last_pushed, strict_range
-from broker.transaction_api import ProducerEpoch
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.strict_ids import WRAP, OutOfOrder, last_pushed, strict_range
 from magnetar.entry import with_transaction
 from magnetar.entry.kafka import TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (

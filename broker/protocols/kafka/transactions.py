@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.api import NotPermitted
+from broker.api.requests import NotPermitted
+from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status, TransactionalIdDescription
+from broker.features.transactions.transactional_ids import TransactionalIds
 from broker.protocols.kafka.client import Client, is_visible
 from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, Code, Refusal, code_of
 from broker.protocols.kafka.messages import transactions as wire
@@ -16,8 +18,6 @@ from broker.protocols.kafka.messages.records import (
     InitProducerIdResponse,
     TopicPartitions,
 )
-from broker.transaction_api import NO_PRODUCER, ProducerEpoch, Status, TransactionalIdDescription
-from broker.transactions.transactional_ids import TransactionalIds
 from magnetar.errors import InvalidArgument, TransactionAborted
 from magnetar.topic import TopicName
 

@@ -1,4 +1,4 @@
-"""MQTT 3.1, 3.1.1 and 5, over TCP or WebSocket on one port. `broker.mqtt` has the rules.
+"""MQTT 3.1, 3.1.1 and 5, over TCP or WebSocket on one port. `broker.features.mqtt` has the rules.
 
 - `handler`: the port.
 - `connection`: one client's packets, its credit and its keep-alive.

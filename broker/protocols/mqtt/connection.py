@@ -7,11 +7,10 @@ import logging
 from typing import Final, cast
 
 from broker.access.rules import CONSUME, PRODUCE
-from broker.broker import Broker
-from broker.mqtt.events_pb2 import Event
-from broker.mqtt.intake import HEADER_BYTES
-from broker.mqtt.reasons import Reason, Refusal, reason_of
-from broker.mqtt_link import MqttLink
+from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.intake import HEADER_BYTES
+from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.reasons import Reason, Refusal, reason_of
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.mqtt.fields import Properties, Property, varint_at
 from broker.protocols.mqtt.login import Accepted, log_in
@@ -24,6 +23,7 @@ from broker.protocols.tcp_port import (
     peer_of,
     too_many_connections,
 )
+from broker.service.broker import Broker
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,

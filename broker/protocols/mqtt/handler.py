@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.mqtt.connection import Connection
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import MQTT

@@ -6,12 +6,12 @@ from typing import Final, NamedTuple
 
 from broker.access.reauthorization import Session
 from broker.access.rules import CONSUME, PRODUCE
-from broker.api import NotPermitted, Principal
-from broker.broker import Broker
-from broker.mqtt.reasons import Reason, Refusal
-from broker.mqtt_requests import Rights
+from broker.api.requests import NotPermitted, Principal
+from broker.features.mqtt.reasons import Reason, Refusal
+from broker.features.mqtt.requests import Rights
 from broker.protocols.credentials import ConnectionCredentials, password_header
 from broker.protocols.mqtt.packets import V5, Login
+from broker.service.broker import Broker
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.consumers import Consumers, Seeks
 from broker.protocols.pulsar.errors import error_fields

@@ -9,8 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.administration.requests import AuditEntry
-from broker.api import (
+from broker.api.requests import (
     ConsumerEvent,
     CredentialsEnded,
     Delivery,
@@ -21,7 +20,6 @@ from broker.api import (
     Repositioned,
     SubscriptionKind,
 )
-from broker.dispatch.consumer_session import ConsumerSession
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
@@ -44,6 +42,8 @@ from broker.protocols.pulsar.outbound import (
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
+from broker.service.administration.requests import AuditEntry
+from broker.topic.dispatch.consumer_session import ConsumerSession
 from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import (

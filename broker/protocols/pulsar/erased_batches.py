@@ -10,8 +10,8 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from broker.api import Delivery, MessagePosition
-from broker.dispatch.in_flight import Key
+from broker.api.requests import Delivery, MessagePosition
+from broker.topic.dispatch.in_flight import Key
 from magnetar.entry import parse_prefix
 
 SPARE_ENTRIES: Final = 100

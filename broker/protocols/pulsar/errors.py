@@ -6,8 +6,8 @@ import logging
 from enum import IntEnum
 from typing import Any, Final
 
-from broker.api import NotPermitted, NotServing
-from broker.request_limits import shortened
+from broker.api.request_limits import shortened
+from broker.api.requests import NotPermitted, NotServing
 from magnetar import errors
 
 _log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
-from broker.api import ChecksumMismatch
+from broker.api.requests import ChecksumMismatch
 from magnetar.entry import (
     MAX_MESSAGES_A_BATCH,
     MAX_UNCOMPRESSED_BYTES,

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import encode
 from broker.protocols.tcp_port import WriteBuffer, peer_of

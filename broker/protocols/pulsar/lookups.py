@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 
 from broker.access.rules import Resource
-from broker.administration.listing import split_namespace
+from broker.api.transactions import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
-from broker.transaction_api import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
+from broker.service.administration.listing import split_namespace
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import PULSAR, broker_at, listener_key

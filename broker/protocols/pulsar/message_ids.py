@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from broker.api import WHOLE_ENTRY, MessagePosition, Receipt
+from broker.api.requests import WHOLE_ENTRY, MessagePosition, Receipt
 from broker.protocols.pulsar.commands_pb2 import MessageId
 from magnetar.errors import InvalidArgument
 

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from crc32c import crc32c
 
-from broker.api import Delivery
+from broker.api.requests import Delivery
 from broker.protocols.pulsar.message_ids import single_entry_id
 from magnetar.entry import (
     NO_SCHEMA_VERSION,

@@ -13,8 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.administration.requests import AuditEntry
-from broker.api import Access, AccessMode, ChecksumMismatch, CredentialsEnded, Receipt
+from broker.api.requests import Access, AccessMode, ChecksumMismatch, CredentialsEnded, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.errors import Code, error_fields
 from broker.protocols.pulsar.frames import text
@@ -24,9 +23,10 @@ from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
-from broker.publishing.producer_session import ProducerSession
-from broker.publishing.renumbering import content_of
-from broker.publishing.unordered_ids import Content, UnorderedIds
+from broker.service.administration.requests import AuditEntry
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.renumbering import content_of
+from broker.topic.publishing.unordered_ids import Content, UnorderedIds
 from magnetar.entry import with_transaction
 from magnetar.entry.pulsar import MAX_NUMBER
 from magnetar.enums import InitialPosition

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from broker.api import Delivery, MessagePosition
+from broker.api.requests import Delivery, MessagePosition
 from magnetar.entry import parse_prefix
 from magnetar.entry.chunks import chunk_of
 

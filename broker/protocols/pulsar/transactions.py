@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-from broker.api import NotServing
+from broker.api.requests import NotServing
+from broker.api.transactions import (
+    PULSAR_COORDINATORS,
+    PULSAR_NAMESPACE,
+    Status,
+    TransactionHandle,
+    Use,
+    shown,
+)
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.errors import (
     CoordinatorUnavailable,
@@ -19,14 +27,6 @@ from broker.protocols.pulsar.errors import (
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
-from broker.transaction_api import (
-    PULSAR_COORDINATORS,
-    PULSAR_NAMESPACE,
-    Status,
-    TransactionHandle,
-    Use,
-    shown,
-)
 from magnetar.errors import InvalidArgument, MetadataError, NotSupported, TransactionNotFound
 from magnetar.wire.errors import RETRYABLE
 

@@ -1,4 +1,4 @@
-"""RocketMQ 5's gRPC protocol. Any broker serves any topic, through `broker.gateway`.
+"""RocketMQ 5's gRPC protocol. Any broker serves any topic, through `broker.service.gateway`.
 
 - `handler`: the port.
 - `service`: authenticates a call, reads its request, and writes its response.

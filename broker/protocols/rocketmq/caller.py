@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from broker.access.rules import Resource
-from broker.api import Principal
-from broker.broker import Broker
-from broker.grpc_tls import client_certificate
+from broker.api.requests import Principal
 from broker.protocols.credentials import TOKEN_PREFIX, full_namespace, password_header
+from broker.protocols.grpc_tls import client_certificate
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.errors import Refusal
+from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ

@@ -12,9 +12,9 @@ from itertools import count
 from typing import Final
 
 from broker.access.rules import PRODUCE, Resource
-from broker.api import SYSTEM
-from broker.half_message_api import HalfMessage
-from broker.protocol_handler import HandlerContext
+from broker.api.half_messages import HalfMessage
+from broker.api.requests import SYSTEM
+from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import ID, incoming
 from broker.protocols.rocketmq.errors import OK

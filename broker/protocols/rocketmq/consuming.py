@@ -11,14 +11,14 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from broker.access.rules import CONSUME
-from broker.gateway.gateway import Gateway, GatewayRequest
-from broker.gateway.values import MAX_MESSAGES, ReceivedMessage, ReceiveOptions, check_count
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller, Group
 from broker.protocols.rocketmq.conversion import incoming, ms_of, time_of
 from broker.protocols.rocketmq.errors import OK, Refusal, refusing, status_of
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.selector.message_filter import parse_filter
+from broker.service.gateway.gateway import Gateway, GatewayRequest
+from broker.service.gateway.values import MAX_MESSAGES, ReceivedMessage, ReceiveOptions, check_count
 from magnetar.argument_range import check_range
 from magnetar.errors import (
     InvalidArgument,

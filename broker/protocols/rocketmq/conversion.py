@@ -12,10 +12,10 @@ import zlib
 from contextlib import suppress
 from typing import Final
 
-from broker.gateway.values import ReceivedMessage
-from broker.half_message_api import HalfMessage, held_until
+from broker.api.half_messages import HalfMessage, held_until
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.errors import Refusal
+from broker.service.gateway.values import ReceivedMessage
 from magnetar.abridge import quoted
 from magnetar.dead_letter import DeadLetter
 from magnetar.errors import InvalidArgument, MessageTooLarge, NotSupported

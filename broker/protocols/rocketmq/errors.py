@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from broker.api import CredentialsEnded, NotPermitted
-from broker.gateway.values import Overloaded, PartlyStored
+from broker.api.request_limits import shortened
+from broker.api.requests import CredentialsEnded, NotPermitted
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.request_limits import shortened
+from broker.service.gateway.values import Overloaded, PartlyStored
 from magnetar import errors
 
 OK: Final = pb.Status(code=pb.OK, message="OK")

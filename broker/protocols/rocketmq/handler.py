@@ -8,8 +8,8 @@ from typing import Final
 
 import grpc
 
-from broker.grpc_tls import server_credentials
-from broker.protocol_handler import HandlerContext, HandlerCounters
+from broker.protocols.grpc_tls import server_credentials
+from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.protocols.rocketmq.check_back import CheckBack
 from broker.protocols.rocketmq.service import Service
 from magnetar.runtime.network import Address

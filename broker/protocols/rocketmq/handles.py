@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from broker.checksummed_text import ChecksummedText
+from broker.api.checksummed_text import ChecksummedText
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from magnetar.scheduled_id import ScheduledId

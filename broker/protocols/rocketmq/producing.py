@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from broker.access.rules import PRODUCE, Resource
-from broker.gateway.values import PublishRequest, check_count
-from broker.half_message_api import Decide, Decision
-from broker.protocol_handler import HandlerContext
+from broker.api.half_messages import Decide, Decision
+from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import conversion
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.errors import OK, Refusal, refusing
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import Telemetry
+from broker.service.gateway.values import PublishRequest, check_count
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
 from magnetar.outgoing_message import OutgoingMessage

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from broker.access.rules import CONSUME
-from broker.gateway.gateway import Gateway
-from broker.gateway.values import MAX_MESSAGES, Overloaded
 from broker.protocols.rocketmq.caller import Caller, Group
+from broker.service.gateway.gateway import Gateway
+from broker.service.gateway.values import MAX_MESSAGES, Overloaded
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, SubscriptionNotFound
 

@@ -5,11 +5,11 @@ A topic has one queue, whatever its number of partitions. The broker chooses the
 
 from __future__ import annotations
 
-from broker.broker import Broker
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import SERVED_TYPES
 from broker.protocols.rocketmq.errors import OK, Refusal
+from broker.service.broker import Broker
 from magnetar.errors import TopicNotFound
 
 

@@ -7,12 +7,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from broker.broker import Broker
-from broker.gateway.values import Overloaded
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.errors import OK, Refusal
+from broker.service.broker import Broker
+from broker.service.gateway.values import Overloaded
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName

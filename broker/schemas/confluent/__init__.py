@@ -1,4 +1,4 @@
-"""The subjects and ids of Confluent's schema registry API. `broker.http.registry` serves them.
+"""The subjects and ids of Confluent's schema registry API, which the HTTP handler serves.
 
 - `subjects`: reads the subjects and ids of a namespace.
 - `registration`: adds and imports versions.

@@ -2915,7 +2915,7 @@ Global___SubscriptionSettings: _TypeAlias = SubscriptionSettings  # noqa: Y015
 
 @_typing.final
 class PrepareOperationRequest(_message.Message):
-    """The fields are those of `Proposal` in broker.administration.operation_values."""
+    """The fields are those of `Proposal` in broker.service.administration.operation_values."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3606,7 +3606,7 @@ Global___SearchMessagesReply: _TypeAlias = SearchMessagesReply  # noqa: Y015
 
 @_typing.final
 class SearchQuery(_message.Message):
-    """The fields of the next three messages are described in broker.administration.search.values."""
+    """The fields of the next three messages are described in broker.service.administration.search.values."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

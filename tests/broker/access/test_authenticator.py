@@ -10,7 +10,7 @@ from argon2 import PasswordHasher
 from broker.access.authenticator import Authenticator
 from broker.access.control import AccessControl
 from broker.access.providers.users_file import UsersFileProvider
-from broker.api import Principal
+from broker.api.requests import Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, Unauthorized

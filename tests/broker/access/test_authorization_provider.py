@@ -9,7 +9,7 @@ import pytest
 
 from broker.access.authorizer import Authorizer
 from broker.access.rules import Need, Resource
-from broker.api import Principal
+from broker.api.requests import Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized

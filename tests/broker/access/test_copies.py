@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import grpc
 
-from broker.replication.sdk_dialer import REPLICATE
-from broker.state.origin_map import HERE
+from broker.topic.replication.sdk_dialer import REPLICATE
+from broker.topic.state.origin_map import HERE
 from magnetar.entry import encode_batch
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS

@@ -15,7 +15,7 @@ import pytest
 from broker.access.control import AccessControl
 from broker.access.reauthorization import Ending, Reauthorizer
 from broker.access.rules import Resource
-from broker.api import SYSTEM, NotPermitted, Principal
+from broker.api.requests import SYSTEM, NotPermitted, Principal
 from broker.settings import AccessSettings
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
 from magnetar.enums import AccessControlMode

@@ -91,7 +91,7 @@ async def test_by_a_dead_letter_that_names_a_foreign_origin(root: Client, boss: 
 async def test_a_redrive_stops_when_the_grant_on_its_target_is_revoked(
     root: Client, boss: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("broker.forwarding.redrive.PERMITTED_S", 0)
+    monkeypatch.setattr("broker.topic.forwarding.redrive.PERMITTED_S", 0)
     await root.admin.permissions.grant("boss", ["produce"], topic=THEIRS)
     await root.admin.policies.set({"publish_rate_messages": 10}, topic=THEIRS)
     await (await (await boss.create_producer(ORDERS)).send_many([b"dead"] * 1_000))

@@ -16,17 +16,17 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 
 from broker.access.rules import RULES
-from broker.http.credentials import OPERATIONS as PAGES
-from broker.http.rest.routes import ROUTES
 from broker.node import BrokerNode
-from broker.rpc.operations import OPERATIONS
+from broker.protocols.http.credentials import OPERATIONS as PAGES
+from broker.protocols.http.rest.routes import ROUTES
+from broker.protocols.rpc.operations import OPERATIONS
 from magnetar.errors import InvalidArgument
 from magnetar.links.connection import MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
 from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare
 from tests.broker.machine import Machine
-from tests.broker.rpc.test_multiplex import opening
+from tests.broker.protocols.rpc.test_multiplex import opening
 
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {

@@ -14,8 +14,8 @@ import grpc
 import pytest
 
 from broker.access import reauthorization as admissions
-from broker.forwarding.redrive import Redrive
 from broker.settings import BrokerLimits
+from broker.topic.forwarding.redrive import Redrive
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy, ProducerAccessMode
 from magnetar.errors import ConsumerBusy, ProducerBusy, Unauthorized
 from magnetar.identity import token_id

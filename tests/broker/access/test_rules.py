@@ -6,10 +6,10 @@ import pytest
 
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, PRODUCE, RULES, Need, Resource
-from broker.api import SYSTEM, NotPermitted, Principal
-from broker.http.credentials import OPERATIONS as PAGES
-from broker.http.rest.routes import ROUTES
-from broker.rpc.operations import OPERATIONS
+from broker.api.requests import SYSTEM, NotPermitted, Principal
+from broker.protocols.http.credentials import OPERATIONS as PAGES
+from broker.protocols.http.rest.routes import ROUTES
+from broker.protocols.rpc.operations import OPERATIONS
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
 from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from broker.access.opening import access_control
-from broker.api import SYSTEM, NotPermitted, Principal
+from broker.api.requests import SYSTEM, NotPermitted, Principal
 from magnetar import InitialPosition
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.administration.assembly import administration_of
+from broker.service.administration.assembly import administration_of
 from magnetar import InitialPosition
 from magnetar.errors import ConnectionLoss, MagnetarError, Unauthorized
 from magnetar.topic import TopicName

@@ -9,14 +9,14 @@ import grpc
 import pytest
 import typer
 
-from broker.administration.failover import Failover
-from broker.api import SYSTEM
+from broker.api.requests import SYSTEM
+from broker.service.administration.failover import Failover
 from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner
-from tests.broker.gateway.world import Caller, refused
 from tests.broker.peers.sites import eventually, sites, stored
+from tests.broker.service.gateway.world import Caller, refused
 
 NAMESPACE = "public/default"
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from broker.api import SYSTEM, InitialPosition, MessagePosition
-from broker.log.stored_entry import StoredEntry
+from broker.api.requests import SYSTEM, InitialPosition, MessagePosition
 from broker.settings import BrokerLimits
-from broker.subscriptions.backlog import expire_messages
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.subscriptions.backlog import expire_messages
 from broker.topic.topic import Topic
 from broker.topic.topic_state import TopicState
 from ledger.managed_log import ManagedLog

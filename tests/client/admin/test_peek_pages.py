@@ -7,7 +7,7 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from broker.administration import local_subscriptions, stored_messages
+from broker.service.administration import local_subscriptions, stored_messages
 from magnetar import MessageId
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, NotSupported

@@ -14,7 +14,7 @@ import pytest
 from demo.ports import free_port
 from magnetar import AuthenticationToken
 from magnetar.sync import Client
-from tests.broker.http.rest.world import SECRET, token_of
+from tests.broker.protocols.http.rest.world import SECRET, token_of
 from tests.programs import skip_for
 from tests.server.standalone import Standalone
 

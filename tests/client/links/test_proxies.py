@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from broker.ownership.ownership import ProbeResult
-from broker.rpc.probe import GrpcProbe
+from broker.cluster.ownership.ownership import ProbeResult
+from broker.protocols.rpc.probe import GrpcProbe
 from magnetar.client import Client
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address

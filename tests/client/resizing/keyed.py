@@ -14,7 +14,7 @@ from magnetar import Client, Message
 from magnetar.errors import OperationTimeout
 from tests.broker.machine import Machine, machine
 from tests.broker.peers.sites import eventually
-from tests.broker.replication.clusters import LIMITS as REPLICATING
+from tests.broker.topic.replication.clusters import LIMITS as REPLICATING
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000

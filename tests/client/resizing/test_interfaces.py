@@ -7,8 +7,8 @@ import asyncio
 import aiohttp
 
 import magnetar.sync
-from tests.broker.http.rest.world import Rest
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.http.rest.world import Rest
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, available
 
 MESSAGING = "/messaging/v1/persistent/public/default/orders"

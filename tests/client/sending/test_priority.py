@@ -8,8 +8,8 @@ import pytest
 
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition, ProducerInterceptor, sync
 from magnetar.errors import InvalidArgument
-from tests.broker.replication.clusters import TOPIC as REPLICATED
-from tests.broker.replication.clusters import clusters
+from tests.broker.topic.replication.clusters import TOPIC as REPLICATED
+from tests.broker.topic.replication.clusters import clusters
 from tests.client.resizing.keyed import WAIT_MS, running_cluster
 from tests.client.transactions.conftest import received
 

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from broker.state.state_records import SourcesAdvanced, decode
+from broker.topic.state.state_records import SourcesAdvanced, decode
 from magnetar import PartitionsRoutingMode, ScheduleOutcome
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidArgument, OperationTimeout

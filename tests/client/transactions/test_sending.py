@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.rpc.transaction_service import TransactionService
+from broker.protocols.rpc.transaction_service import TransactionService
 from magnetar import Client, CompressionType, MessageId, ProducerInterceptor
 from magnetar.errors import (
     AlreadyClosed,

@@ -14,8 +14,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
-from broker.groups.coordinator import topic_of
-from broker.internal_topics import TRANSACTION_TOPICS
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.features.groups.coordinator import topic_of
 from demo.cluster import ProcessCluster
 from magnetar import sync
 from tests.interop.kafka_clients.programs import streams_jars

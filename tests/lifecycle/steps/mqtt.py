@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 
-from broker.mqtt.reasons import Reason
+from broker.features.mqtt.reasons import Reason
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, connected
 from tests.lifecycle.model import Fleet

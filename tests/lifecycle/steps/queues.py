@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 
+from broker.features.queues.routing.names import TOPOLOGY_TOPIC
+from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.protocols.amqp.methods import Method
-from broker.routing.names import TOPOLOGY_TOPIC
-from broker.routing.values import SUBSCRIPTION
 from tests.broker.protocols.amqp.raw import Closed, Raw, connected
 from tests.lifecycle.checks import ALL
 from tests.lifecycle.model import QueueContent, Topology

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from broker.api import (
+from broker.api.requests import (
     SHARED_ACCESS,
     SYSTEM,
     InitialPosition,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from broker.api import Delivery
+from broker.api.requests import Delivery
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.receiving.picked_view import PickedView
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from broker.api import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
-from broker.half_message_api import Decide, Decision, held_until
+from broker.api.half_messages import Decide, Decision, held_until
+from broker.api.requests import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix
 from magnetar.runtime.network import Address
 from tests.sim import messages

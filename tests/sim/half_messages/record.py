@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from broker.half_message_api import Decision
-from broker.schedule.interface import ScheduleResult
+from broker.api.half_messages import Decision
+from broker.topic.schedule.interface import ScheduleResult
 from magnetar.scheduled_id import ScheduledId
 
 

@@ -6,8 +6,8 @@ from collections import deque
 from functools import partial
 from typing import NamedTuple
 
-from broker.groups.coordinator import topic_of
-from broker.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import Decision, Verdict
+from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.apis import SIZE, Header
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups

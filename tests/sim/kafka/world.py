@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.connection import Connection
 from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld

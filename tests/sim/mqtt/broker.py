@@ -6,8 +6,8 @@ import asyncio
 from collections import deque
 from dataclasses import replace
 
-from broker.context import BrokerContext
 from broker.protocols.mqtt.connection import Connection
+from broker.service.context import BrokerContext
 from magnetar.runtime.network import Address
 from tests.sim.network import Side
 from tests.sim.pulsar.broker import Transport

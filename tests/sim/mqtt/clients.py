@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
-from broker.mqtt.events_pb2 import Event
+from broker.features.mqtt.events_pb2 import Event
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, packet

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.protocol_handler import HandlerContext
+from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.connection import Connection
 from magnetar.runtime.network import Address
 from tests.sim.compaction.world import CompactingBroker

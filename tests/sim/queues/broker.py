@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 
-from broker.context import BrokerContext
-from broker.queues.link_pb2 import Request, Response
+from broker.cluster.links.link_pb2 import Request, Response
+from broker.service.context import BrokerContext
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
 from tests.sim.broker_process import BrokerProcess

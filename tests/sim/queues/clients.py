@@ -7,13 +7,13 @@ from contextlib import suppress
 from functools import partial
 
 from broker.access.rules import CONSUME
-from broker.api import SYSTEM
-from broker.exchanges.receiver import Held
-from broker.on_done import done
-from broker.queues.link_pb2 import Attach, Outcome
-from broker.routing.message import Message, properties_of
-from broker.routing.table import encode_table
-from broker.routing.values import DELAYED_TYPE, Binding, Exchange, Queue
+from broker.api.requests import SYSTEM
+from broker.cluster.links.link_pb2 import Attach, Outcome
+from broker.features.queues.exchanges.receiver import Held
+from broker.features.queues.routing.message import Message, properties_of
+from broker.features.queues.routing.table import encode_table
+from broker.features.queues.routing.values import DELAYED_TYPE, Binding, Exchange, Queue
+from broker.topic.on_done import done
 from magnetar.errors import MagnetarError
 from tests.sim.queues.history import (
     BOTH,

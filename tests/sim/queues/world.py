@@ -7,9 +7,9 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from broker.api import SYSTEM
-from broker.routing.names import named_topic, topology_topic
-from broker.routing.values import QueueState
+from broker.api.requests import SYSTEM
+from broker.features.queues.routing.names import named_topic, topology_topic
+from broker.features.queues.routing.values import QueueState
 from magnetar.errors import MagnetarError
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults

@@ -9,13 +9,13 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from broker.administration.local_operations import LocalOperations
-from broker.administration.partitioned_operations import PartitionedOperations
-from broker.administration.resizing import Resizing
-from broker.administration.routing import OwnerUnreachable, Routing
-from broker.administration.subscribing import Subscribing
-from broker.api import SYSTEM, Access
-from broker.replication.link import TopicShape
+from broker.api.requests import SYSTEM, Access
+from broker.service.administration.local_operations import LocalOperations
+from broker.service.administration.partitioned_operations import PartitionedOperations
+from broker.service.administration.resizing import Resizing
+from broker.service.administration.routing import OwnerUnreachable, Routing
+from broker.service.administration.subscribing import Subscribing
+from broker.topic.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, TopicNotFound
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb

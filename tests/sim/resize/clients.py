@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 
-from broker.api import (
+from broker.api.requests import (
     SYSTEM,
     Access,
     InitialPosition,

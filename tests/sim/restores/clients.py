@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.api import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
+from broker.api.requests import SHARED_ACCESS, InitialPosition, MessagePosition, OpenConsumer
 from broker.protocols.kafka.errors import Code
 from magnetar.entry import EntryView, encode_batch, parse_prefix
 from magnetar.runtime.network import Address

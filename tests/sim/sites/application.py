@@ -8,7 +8,7 @@ from collections import deque
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
-from broker.api import (
+from broker.api.requests import (
     SYSTEM,
     Delivery,
     InitialPosition,
@@ -17,9 +17,9 @@ from broker.api import (
     Receipt,
     SubscriptionKind,
 )
-from broker.broker import Broker
-from broker.dispatch.consumer_session import ConsumerSession
-from broker.publishing.producer_session import ProducerSession
+from broker.service.broker import Broker
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.topic import Topic
 from magnetar.cluster_names import with_clusters
 from magnetar.entry import Columns, EntryView, encode_batch, indexes_of, parse_prefix

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from broker.api import SYSTEM
-from broker.replication.link import TopicShape
+from broker.api.requests import SYSTEM
+from broker.topic.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class WideLink:
-    """Implements `broker.replication.link.OutboundLink`."""
+    """Implements `broker.topic.replication.link.OutboundLink`."""
 
     side: Side
 

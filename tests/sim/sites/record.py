@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import takewhile
 
-from broker.state.cursor import Cursor
+from broker.topic.state.cursor import Cursor
 
 FAR_MS = 3_600_000
 """A message with this delay is cancelled or moved."""

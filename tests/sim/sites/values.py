@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 
-from broker.api import (
+from broker.api.requests import (
     SYSTEM,
     Delivery,
     InitialPosition,
@@ -18,7 +18,7 @@ from broker.api import (
     Receipt,
     SubscriptionKind,
 )
-from broker.log.compacted_log import CompactedLog
+from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.topic import Topic
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import Attribute, Columns, EntryView, encode_batch, indexes_of, parse_prefix

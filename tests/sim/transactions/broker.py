@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from broker.context import BrokerContext
+from broker.service.context import BrokerContext
 from broker.settings import TransactionLimits
 from magnetar.entry import parse_prefix
 from magnetar.errors import ConnectionFailed, MagnetarError

@@ -9,7 +9,8 @@ from functools import partial
 from operator import methodcaller
 from typing import NamedTuple
 
-from broker.api import (
+from broker.api.internal_topics import stores_state
+from broker.api.requests import (
     SHARED_ACCESS,
     SYSTEM,
     InitialPosition,
@@ -18,8 +19,7 @@ from broker.api import (
     OpenConsumer,
     SubscriptionKind,
 )
-from broker.internal_topics import stores_state
-from broker.transaction_api import Status, TransactionHandle
+from broker.api.transactions import Status, TransactionHandle
 from magnetar.concurrency.together import all_done
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix, with_transaction
 from magnetar.errors import (

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from broker.transaction_api import Status
+from broker.api.transactions import Status
 
 KEYS = 12
 

@@ -6,12 +6,12 @@ import zlib
 from collections import Counter
 from functools import partial
 
-from broker.groups.coordinator import topic_of
-from broker.internal_topics import TRANSACTION_TOPICS
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.api.transactions import Status
+from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, records
 from broker.protocols.kafka.messages import transactions as txn
-from broker.transaction_api import Status
 from magnetar.entry import kafka
 from magnetar.errors import ConnectionFailed, TransactionError
 from magnetar.runtime.network import Address

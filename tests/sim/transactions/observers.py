@@ -6,11 +6,11 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 
-from broker.administration.search.pace import SearchPace
-from broker.administration.search.partition_scan import PartitionScan
-from broker.administration.search.values import SearchPosition, SearchQuery
-from broker.api import SYSTEM, InitialPosition, OpenConsumer, SubscriptionKind
+from broker.api.requests import SYSTEM, InitialPosition, OpenConsumer, SubscriptionKind
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.search.pace import SearchPace
+from broker.service.administration.search.partition_scan import PartitionScan
+from broker.service.administration.search.values import SearchPosition, SearchQuery
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName

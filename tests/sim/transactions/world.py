@@ -7,7 +7,7 @@ import random
 from collections.abc import Iterator
 from dataclasses import replace
 
-from broker.api import SubscriptionKind
+from broker.api.requests import SubscriptionKind
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import Peer, PeerRepository, PeersRecord
 from tests.sim.cluster_world import ClusterWorld

@@ -9,10 +9,10 @@ import asyncio
 from contextlib import suppress
 from random import Random
 
+from broker.features.queues.routing.message import Message, properties_of
+from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
-from broker.routing.message import Message, properties_of
-from broker.routing.table import encode_table
 from tests.broker.machine import machine
 from tests.broker.protocols.amqp.raw import connected
 from tests.broker.protocols.fuzzing import logged_errors, main

@@ -7,10 +7,10 @@ from collections import deque
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
+from broker.features.queues.routing.message import Message, parse_properties, properties_of
+from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
-from broker.routing.message import Message, parse_properties, properties_of
-from broker.routing.table import encode_table
 
 WAIT_S = 60
 FRAME_BYTES = 131_072

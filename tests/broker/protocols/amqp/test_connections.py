@@ -8,9 +8,9 @@ from random import Random
 import pika.data
 import pytest
 
+from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
-from broker.routing.table import decode_table, encode_table
 from broker.settings import AmqpLimits
 from magnetar import Client
 from tests.broker.access.conftest import made

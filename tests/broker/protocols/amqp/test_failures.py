@@ -7,12 +7,12 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from broker.exchanges.link_server import LinkServer
-from broker.log.topic_log import TopicLog
+from broker.cluster.links.server import LinkServer
+from broker.features.queues.owned_queue import OwnedQueue
+from broker.features.queues.queue_session import QueueSession
 from broker.protocols.amqp.methods import Method
-from broker.queues.owned_queue import OwnedQueue
-from broker.queues.queue_session import QueueSession
 from broker.settings import AmqpLimits, BrokerLimits
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ResourceInUse
@@ -27,12 +27,12 @@ HOW = pytest.mark.parametrize("how", ["abandon", "unload"])
 
 @pytest.fixture(autouse=True)
 def short_leases(monkeypatch):
-    monkeypatch.setattr("broker.queues.leases.LEASE_S", 0.3)
-    for module in ("queues.leases", "exchanges.follower"):
-        monkeypatch.setattr(f"broker.{module}.USED_LEASE_S", 0.27)
-    monkeypatch.setattr("broker.exchanges.follower.RENEW_S", 0.1)
-    monkeypatch.setattr("broker.exchanges.link_server.DIRECTORY_LAG_S", 0.05)
-    monkeypatch.setattr("broker.queues.coordinator.TICK_S", 0.05)
+    monkeypatch.setattr("broker.features.queues.leases.LEASE_S", 0.3)
+    for module in ("leases", "exchanges.follower"):
+        monkeypatch.setattr(f"broker.features.queues.{module}.USED_LEASE_S", 0.27)
+    monkeypatch.setattr("broker.features.queues.exchanges.follower.RENEW_S", 0.1)
+    monkeypatch.setattr("broker.cluster.links.server.DIRECTORY_LAG_S", 0.05)
+    monkeypatch.setattr("broker.features.queues.coordinator.TICK_S", 0.05)
 
 
 class Cluster:
@@ -163,7 +163,7 @@ async def test_a_queue_without_clients_expires_its_messages_after_its_owner_has_
 
 
 async def test_a_dead_letter_waits_for_a_full_queue(cluster, raw, monkeypatch):
-    monkeypatch.setattr("broker.queues.dead_letters.RETRY_S", 0.01)
+    monkeypatch.setattr("broker.features.queues.dead_letters.RETRY_S", 0.01)
     await raw.declare("full", max_length=1, overflow="reject-publish")
     await raw.declare("r", max_length=0, dead_letter_exchange="", dead_letter_routing_key="full")
     await raw.publish("r", b"a", b"b")
@@ -177,7 +177,7 @@ async def test_a_dead_letter_waits_for_a_full_queue(cluster, raw, monkeypatch):
 
 
 async def test_a_full_queue_does_not_hold_up_the_delayed_messages_of_others(raw, monkeypatch):
-    monkeypatch.setattr("broker.queues.dead_letters.RETRY_S", 0.01)
+    monkeypatch.setattr("broker.features.queues.dead_letters.RETRY_S", 0.01)
     await raw.declare("full", max_length=0, overflow="reject-publish")
     await raw.exchange("x", "x-delayed-message", **{"x-delayed-type": "fanout"})
     for queue in ("full", "q"):
@@ -490,7 +490,7 @@ async def test_a_stopping_broker_confirms_and_says_goodbye(cluster, raw):
 
 
 async def test_queues_wait_until_every_broker_can_read_them(cluster, monkeypatch):
-    monkeypatch.setattr("broker.exchanges.link_server.QUEUES", 99)
+    monkeypatch.setattr("broker.cluster.links.server.QUEUES", 99)
     raw = await cluster.client(await cluster.add())
 
     with pytest.raises(Closed, match="upgraded"):

@@ -12,7 +12,7 @@ KAFKA = {"kafka_port": 0, "groups": GroupLimits(initial_rebalance_delay_s=0)}
 
 @pytest.fixture(autouse=True)
 def quick_mirror(monkeypatch):
-    monkeypatch.setattr("broker.offset_mirror.INTERVAL_S", 0.01)
+    monkeypatch.setattr("broker.features.groups.offset_mirror.INTERVAL_S", 0.01)
 
 
 @pytest.fixture

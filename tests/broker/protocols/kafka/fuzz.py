@@ -21,13 +21,13 @@ import cramjam
 import lz4.frame
 import zstandard
 
-from broker.fetching.fetcher import Fetched
-from broker.log.stored_entry import StoredEntry
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import Fixed, Versions
 from broker.protocols.kafka.errors import Refusal
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.outbound import batch_of
+from broker.topic.fetching.fetcher import Fetched
+from broker.topic.log.stored_entry import StoredEntry
 from magnetar.entry import EntryView, Prefix, check, convert, encode_prefix, kafka
 from magnetar.entry.compression import XERIAL_MAGIC
 from magnetar.errors import InvalidFrame

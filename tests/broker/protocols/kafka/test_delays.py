@@ -6,7 +6,7 @@ import pytest
 
 from broker.protocols.kafka.delays import DELAY, DELIVER_AT
 from broker.protocols.kafka.errors import Code
-from broker.publishing.publishing import Publishing
+from broker.topic.publishing.publishing import Publishing
 from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected

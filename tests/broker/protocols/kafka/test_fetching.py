@@ -9,12 +9,12 @@ import pytest
 from kafka.record import MemoryRecords
 
 import magnetar
-from broker.ownership.ownership import Decision, Verdict
+from broker.cluster.ownership.ownership import Decision, Verdict
 from broker.protocols.kafka import fetch
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import topics
 from broker.protocols.kafka.outbound import batch_of
-from broker.state.offset_state import MAX_MARKS, OffsetState
+from broker.topic.state.offset_state import MAX_MARKS, OffsetState
 from ledger.writer_handle import LedgerWriterHandle
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from broker.groups.coordinator import topic_of
+from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, consumers, groups, topics
 from broker.settings import BrokerLimits
@@ -162,7 +162,7 @@ async def test_groups_and_offsets_are_deleted_only_while_unused(raw):
 async def test_only_a_group_without_members_expires(node, raw, loaded, monkeypatch):
     await raw.commit("idle", "t", 1)
     await raw.commit("active", "t", 1, *await raw.join_alone("active"))
-    monkeypatch.setattr("broker.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
     now_ms = node.broker.clock.wall_ms()
 
     for days, expected in ((6, {"idle", "active"}), (8, {"active"})):
@@ -203,7 +203,7 @@ async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
         await raw.create("wide", 8)
         wanted = [commits.CommitTopic("wide", [commits.CommitPartition(n, 0) for n in range(8)])]
         with monkeypatch.context() as patch:
-            patch.setattr("broker.offset_mirror.OffsetMirror.wake", lambda _: None)
+            patch.setattr("broker.features.groups.offset_mirror.OffsetMirror.wake", lambda _: None)
             for one in (raw, there):
                 await one.call(commits.OffsetCommitRequest("g", topics=wanted))
         for one in (*node.broker.registry.all(), *other.broker.registry.all()):

@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from broker.groups.coordinator import topic_of
+from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
 from magnetar import MessageId
@@ -63,7 +63,7 @@ async def test_a_group_does_not_expire_while_a_transaction_commits_for_it(
     await raw.commit("g", "t", 1)
     producer = await Producer.start(raw)
     assert not await producer.commit_offset(2)
-    monkeypatch.setattr("broker.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
     later_ms = node.broker.clock.wall_ms() + 8 * DAY_MS
     monkeypatch.setattr(type(node.broker.clock), "wall_ms", lambda _: later_ms)
 

@@ -14,10 +14,10 @@ from broker.protocols.kafka.errors import Code
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
 from magnetar.entry import kafka
-from tests.broker.administration.test_unclaimed_ledgers import with_messages
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
+from tests.broker.service.administration.test_unclaimed_ledgers import with_messages
 from tests.chaos.traffic import read_log
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
 from tests.sim.kafka import wire

@@ -200,7 +200,7 @@ async def test_configs_of_an_older_release_apply_only_when_they_are_set_again(ra
 
 
 async def test_a_minimum_lag_is_refused_while_older_brokers_would_ignore_it(raw, monkeypatch):
-    monkeypatch.setattr("broker.administration.assembly.TIMED_COMPACTION", LEVEL + 1)
+    monkeypatch.setattr("broker.service.administration.assembly.TIMED_COMPACTION", LEVEL + 1)
     assert not await alter(raw, "cleanup.policy", "compact")
 
     assert await alter(raw, "min.compaction.lag.ms", "9")

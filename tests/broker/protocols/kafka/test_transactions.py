@@ -7,12 +7,12 @@ from itertools import count
 
 import pytest
 
-from broker.groups.coordinator import topic_of
-from broker.internal_topics import TRANSACTION_TOPICS
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.features.groups.coordinator import topic_of
+from broker.features.transactions.transactional_ids import MAX_EPOCH
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, records, topics
 from broker.protocols.kafka.messages import transactions as txn
-from broker.transactions.transactional_ids import MAX_EPOCH
 from magnetar import InitialPosition
 from magnetar.entry import kafka
 from tests.broker.access.guarded import get
@@ -318,7 +318,7 @@ async def test_bad_ids_and_timeouts_are_refused(raw):
 
 async def test_a_producer_gets_a_new_id_when_its_epochs_run_out(raw, monkeypatch):
     assert MAX_EPOCH + 1 < 0x7FFF
-    monkeypatch.setattr("broker.transactions.transactional_ids.MAX_EPOCH", 0)
+    monkeypatch.setattr("broker.features.transactions.transactional_ids.MAX_EPOCH", 0)
     old = await Producer.start(raw)
     await old.send(b"x")
 
@@ -330,7 +330,7 @@ async def test_a_producer_gets_a_new_id_when_its_epochs_run_out(raw, monkeypatch
 
 
 async def test_an_unused_id_expires(node, raw, monkeypatch):
-    monkeypatch.setattr("broker.transactions.transactional_ids.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.transactions.transactional_ids.EXPIRY_INTERVAL_S", 0)
     idle, busy = await Producer.start(raw, "idle"), await Producer.start(raw, "busy")
     await busy.add()
     later_ms = node.broker.clock.wall_ms() + 8 * 24 * 3_600_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from wsproto import ConnectionType, WSConnection, events
 
-from broker.mqtt.events_pb2 import Event
+from broker.features.mqtt.events_pb2 import Event
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
 from tests.broker.peers.sites import eventually

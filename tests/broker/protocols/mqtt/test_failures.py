@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from broker.mqtt.events_pb2 import Event
+from broker.features.mqtt.events_pb2 import Event
 from broker.settings import MqttLimits
 from magnetar import InitialPosition
 from tests.broker.peers.sites import eventually
@@ -340,7 +340,7 @@ async def test_without_access_control_pages_of_other_hosts_are_refused(cluster, 
 
 
 async def test_sessions_wait_until_every_broker_can_read_them(cluster, monkeypatch):
-    monkeypatch.setattr("broker.exchanges.link_server.QUEUES", 1_000)
+    monkeypatch.setattr("broker.cluster.links.server.QUEUES", 1_000)
 
     with pytest.raises(Closed, match="all brokers were upgraded"):
         await cluster.client()

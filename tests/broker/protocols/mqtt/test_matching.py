@@ -8,10 +8,10 @@ from itertools import product
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.topic_tree import TopicTree
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
-from broker.routing.mqtt_tree import TopicTree
 from magnetar.mqtt_filters import covers, filter_grant_topic, is_filter, is_topic, split_grant_topic
 
 SEEDED = settings(derandomize=True, deadline=None, max_examples=200)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from broker.balance.load import _moves_without_loss
+from broker.cluster.balance.load import _moves_without_loss
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import ResourceInUse
 from tests.broker.peers.sites import eventually
@@ -23,7 +23,7 @@ async def publisher(cluster):
 
 
 async def test_sessions_appear_in_stats_doctor_console_and_metrics(cluster, publisher, monkeypatch):
-    monkeypatch.setattr("broker.doctor.hold_rules.MQTT_BACKLOG_MESSAGES", 2)
+    monkeypatch.setattr("broker.service.doctor.hold_rules.MQTT_BACKLOG_MESSAGES", 2)
     admin, url = (await cluster.sdk()).admin, f"http://{cluster.nodes[0].admin_address}"
 
     stats = (await admin.topics.stats("mqtt")).mqtt

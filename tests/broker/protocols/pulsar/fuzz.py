@@ -14,7 +14,7 @@ from random import Random
 
 from crc32c import crc32c
 
-from broker.api import Delivery
+from broker.api.requests import Delivery
 from broker.protocols.pulsar.frames import FrameReader, encode
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, start_position

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from broker.dispatch.chunk_tracker import MAX_CHUNKS
 from broker.protocols.pulsar.consumers import CUMULATIVE
+from broker.topic.dispatch.chunk_tracker import MAX_CHUNKS
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.entry import pulsar
 from magnetar.errors import InvalidPayload

@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from broker.api import Delivery, MessagePosition
+from broker.api.requests import Delivery, MessagePosition
 from broker.protocols.pulsar.commands_pb2 import MessageId
 from broker.protocols.pulsar.frames import FrameReader, encode
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
 from broker.protocols.pulsar.outbound import batches_of
-from broker.publishing.unordered_ids import UnorderedIds
-from broker.state.deduplication import Source
+from broker.topic.publishing.unordered_ids import UnorderedIds
+from broker.topic.state.deduplication import Source
 from magnetar.entry import Columns, EntryView, Prefix, convert, encode_batch, encode_prefix
 from tests.broker.protocols.pulsar.fuzz import run_seed
 from tests.client.entry.pulsar_batches import batch, foreign

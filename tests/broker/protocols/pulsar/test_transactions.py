@@ -7,17 +7,17 @@ from dataclasses import dataclass
 
 import pytest
 
-from broker.internal_topics import TRANSACTION_TOPICS
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.api.transactions import PULSAR_ASSIGNMENT
 from broker.protocols.pulsar.errors import Code
-from broker.transaction_api import PULSAR_ASSIGNMENT
 from metadata.levels import TRANSACTIONS
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import ORDERS, access, bearer, get, prepare
+from tests.broker.features.transactions.conftest import RELOADS
 from tests.broker.machine import machine
 from tests.broker.protocols.pulsar.raw import RawClient, Refused, connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker, refusal
 from tests.broker.protocols.pulsar.test_security import token
-from tests.broker.transactions.conftest import RELOADS
 from tests.client.entry.pulsar_batches import batch, framed, single
 
 __all__ = ["made"]

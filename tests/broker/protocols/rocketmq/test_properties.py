@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from broker.half_message_api import HalfMessage, is_held
+from broker.api.half_messages import HalfMessage, is_held
 from broker.protocols.rocketmq import conversion
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.handles import Handles

@@ -11,7 +11,7 @@ import pytest
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.handles import Handles
-from broker.schedule.half_messages import PAGE_BYTES, PAGE_MESSAGES
+from broker.topic.schedule.half_messages import PAGE_BYTES, PAGE_MESSAGES
 from magnetar.topic import TopicName
 from metadata.cluster import read_cluster
 from tests.broker.protocols.rocketmq.conftest import TOPIC, kill

@@ -16,10 +16,10 @@ from magnetar.errors import IncompatibleSchema
 from magnetar.schema import AvroSchema, StringSchema
 from metadata.schema_ids import SchemaIdRepository
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.administration.test_unclaimed_ledgers import restore
 from tests.broker.machine import ANY_PORT
 from tests.broker.schemas.confluent.conftest import Api, body, reference
 from tests.broker.schemas.samples import V0, V1, info, record
+from tests.broker.service.administration.test_unclaimed_ledgers import restore
 from tests.features.embedded_cluster import EmbeddedCluster
 from tests.metadata.backups import copy_of
 

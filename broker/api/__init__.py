@@ -1,0 +1,9 @@
+"""The types and names that handlers, features and topics share. Nothing here does I/O.
+
+- `requests`: the requests, responses and callbacks of producers and consumers.
+- `transactions`: the ids and states of transactions.
+- `half_messages`: messages that wait for a commit or a rollback.
+- `internal_topics`: the names of the topics that brokers keep for themselves.
+- `request_limits`: limits on names, properties and error texts.
+- `checksummed_text`: the encoding of ack ids and other handles that clients send back.
+"""

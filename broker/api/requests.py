@@ -1,0 +1,658 @@
+"""The requests, responses and callbacks of a broker, independent of any protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from broker.selector import MessageFilter
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    InvalidFrame,
+    MagnetarError,
+    PartitionNotFound,
+    Unauthorized,
+)
+from magnetar.identity import Credentials
+from magnetar.runtime.network import Address
+from magnetar.schema_info import SchemaInfo
+from magnetar.topic import TopicName
+from metadata.layouts import Layout
+
+REDRIVE_TIMEOUT_S = 30.0
+WHOLE_ENTRY = -1
+"""The batch index that selects all messages of an entry."""
+
+
+class ChecksumMismatch(InvalidFrame):
+    """A batch was damaged in transit. The producer should send it again."""
+
+
+class OffsetOutOfRange(InvalidArgument):
+    """An offset is before the start of its partition, or after the end."""
+
+
+class NotServing(ConnectionFailed):
+    """The broker is starting, is stopping, or has no metadata session.
+
+    Clients should try another broker.
+    """
+
+
+class NotPermitted(Unauthorized):
+    """The caller is authenticated, but lacks the permission."""
+
+
+class CredentialsEnded(ConnectionFailed):
+    """The credentials of a stream have expired, been revoked or changed.
+
+    The broker keeps the stream's producer or consumer for a short grace period, so that the client
+    can reconnect with new credentials.
+    """
+
+
+@dataclass(eq=False, slots=True)
+class Login:
+    """The credentials of one open stream, which its client may renew."""
+
+    principal: Principal
+    ended: bool = False
+    on_end: list[OnEnded] = field(default_factory=list)
+    renew_at_owner: Callable[[], Awaitable[None]] | None = None
+    """A callback that passes the client's renewed credentials on to the topic's owner.
+
+    The callback is set only while this broker relays the client's stream to the owner.
+    """
+
+    def end(self, error: CredentialsEnded) -> None:
+        self.ended = True
+        for end in self.on_end:
+            end(error)
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """The identity and network address of a caller.
+
+    Without authentication, only `peer` is known.
+    """
+
+    peer: str
+    role: str = ""
+    ends_ms: float | None = None
+    """When the credentials expire, in milliseconds since 1970. None means never."""
+    problem: str = ""
+    """The reason why authentication failed. Empty if it succeeded."""
+    is_broker: bool = False
+    """True if the caller is a broker acting for itself, not for a client.
+
+    A broker has every permission.
+    """
+    via: str = ""
+    """The broker that forwarded the request. Empty for a direct request."""
+    groups: tuple[str, ...] = ()
+    token_id: str = ""
+    credentials: Credentials | None = None
+    """The caller's credentials, kept for rechecking while a stream is open.
+
+    They are never forwarded to another broker.
+    """
+    login: Login | None = field(default=None, compare=False, repr=False)
+    protocol: str = ""
+    """The caller's protocol, for statistics. Empty means Magnetar's own."""
+
+    @property
+    def current(self) -> Principal:
+        """The same caller with its latest credentials."""
+        return self if self.login is None else self.login.principal
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        """The caller's role and groups. The caller has their combined permissions."""
+        return (self.role, *self.groups) if self.role else ()
+
+    def has_roles_of(self, other: Principal) -> bool:
+        """Return whether these credentials may replace the other's on an open stream."""
+        return (self.role, {*self.groups}, self.via) == (other.role, {*other.groups}, other.via)
+
+    @property
+    def host(self) -> str:
+        """The caller's host, parsed from gRPC's `ipv4:HOST:PORT` or `ipv6:%5BHOST%5D:PORT`."""
+        scheme, _, address = self.peer.partition(":")
+        if scheme not in ("ipv4", "ipv6"):
+            return self.peer
+        return unquote(address).rpartition(":")[0].strip("[]")
+
+    def __str__(self) -> str:
+        who = self.role or ("a broker" if self.is_broker else "an unknown client")
+        token = f" with token {self.token_id}" if self.token_id else ""
+        return f"{who} from {self.peer}{token}{f' by way of {self.via}' if self.via else ''}"
+
+
+SYSTEM = Principal("this broker", is_broker=True)
+"""The principal of work that the broker does on its own behalf."""
+
+
+class SubscriptionKind(IntEnum):
+    """The way in which the consumers of a subscription share its messages."""
+
+    EXCLUSIVE = 0
+    SHARED = 1
+    FAILOVER = 2
+    KEY_SHARED = 3
+    BROADCAST = 4
+
+
+class HoldFailedKeys(IntEnum):
+    """Whether a failed message holds back later messages with the same key."""
+
+    DEFAULT = 0
+    HOLD = 1
+    PASS = 2
+    FIFO = 3
+    """A message in flight holds them back too. Only shared subscriptions have this mode."""
+
+
+class ConsumerEvent(Enum):
+    """A notification that the broker sends to a consumer."""
+
+    BECAME_ACTIVE = "the consumer is now the active one"
+    STANDS_BY = "another consumer is now the active one"
+    END_OF_TOPIC = "the topic is terminated, and everything was delivered"
+    ACKNOWLEDGE_AT_ONCE = "other messages are waiting for the consumer's acknowledgements"
+
+
+class Joining(IntEnum):
+    """Whether a consumer is new to its subscription or is reconnecting.
+
+    This determines whether the consumer may change the subscription's filter and options.
+    """
+
+    NEW = 0
+    RECONNECTING = 1
+    MOVED = 2
+    """The consumer is reconnecting, but its subscription may not exist on this broker yet.
+
+    The subscription can be missing if the consumer has switched to another cluster, or if the topic
+    is non-persistent.
+    """
+    AGREED = 3
+    """The consumer is joining one partition, and its filter and options are already set on all."""
+
+
+class InitialPosition(IntEnum):
+    """The position at which a new subscription starts."""
+
+    LATEST = 0
+    EARLIEST = 1
+
+
+class AccessMode(IntEnum):
+    """Whether other producers may publish to the topic at the same time."""
+
+    SHARED = 0
+    EXCLUSIVE = 1
+    WAIT_FOR_EXCLUSIVE = 2
+    EXCLUSIVE_WITH_FENCING = 3
+
+
+@dataclass(frozen=True, slots=True)
+class MessagePosition:
+    """A reference to one, several or all messages of an entry.
+
+    A `batch_index` of -1 selects the whole entry. A non-zero `batch_mask` overrides the index, and
+    has one bit set for each selected message. A negative mask is the complement of the messages
+    that are left out. If one of those is beyond the entry, as in an encrypted batch that counts as
+    one message, nothing is selected.
+    """
+
+    ledger_id: int
+    entry_id: int
+    batch_index: int = WHOLE_ENTRY
+    batch_mask: int = 0
+    epoch: int | None = None
+    """The subscription's epoch at the time when the message was delivered.
+
+    The epoch changes with each seek. The value is None if the client did not send an epoch.
+    """
+    append_time_ms: int = 0
+    """If not 0, the entry must have this time, because older releases may use ledger ids again."""
+    or_next: bool = False
+    """If true, a start or a seek to a message that does not exist goes to the next message."""
+    abort_epoch: int = 0
+    """For a cumulative acknowledgement, the `Aborted.epoch` in which the message was received."""
+
+    def mask_of(self, count: int) -> int:
+        """Return a bitmap with one bit set for each message that this position selects.
+
+        `count` is the number of messages in the entry. Raises InvalidArgument if a selected message
+        is out of range.
+        """
+        if self.batch_mask < 0:
+            return 0 if ~self.batch_mask >> count else self.batch_mask & ((1 << count) - 1)
+        if self.batch_mask:
+            if self.batch_mask.bit_length() <= count:
+                return self.batch_mask
+        elif self.batch_index == WHOLE_ENTRY:
+            return (1 << count) - 1
+        elif 0 <= self.batch_index < count:
+            return 1 << self.batch_index
+        raise InvalidArgument(
+            f"batch index is out of range: entry {self.ledger_id}:{self.entry_id} has only {count}"
+            " messages"
+        )
+
+    def start_index(self, count: int, inclusive: bool) -> int:
+        """Return the batch index at which a reader starts. Raises InvalidArgument."""
+        mask = self.mask_of(count)
+        return (mask & -mask).bit_length() - 1 if inclusive else mask.bit_length()
+
+
+def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
+    """Return a bitmap of the selected messages for each (ledger id, entry id) in `positions`.
+
+    A bitmap of -1 selects the whole entry.
+    """
+    found: dict[tuple[int, int], int] = {}
+    for position in positions:
+        key = (position.ledger_id, position.entry_id)
+        mask = position.batch_mask or (
+            -1 if position.batch_index < 0 else 1 << position.batch_index
+        )
+        found[key] = found.get(key, 0) | mask
+    return found
+
+
+@dataclass(slots=True)
+class Receipt:
+    """The result of publishing one batch.
+
+    An `entry_id` of -1 without an error means that the batch is a duplicate, and that the
+    original's position is no longer known. If `scheduled` is true, the ledger id and entry id refer
+    to the topic's store of delayed messages instead of its log.
+    """
+
+    first_sequence_id: int
+    count: int
+    ledger_id: int = 0
+    entry_id: int = -1
+    error: MagnetarError | None = None
+    settled: bool = False
+    scheduled: bool = False
+    request_id: str = ""
+    """The request id that the broker's log shows for this result.
+
+    Empty unless debug logging is on.
+    """
+    parts: tuple[tuple[int, int, int, int], ...] = ()
+    """For a resent batch, the log entries that already hold its messages.
+
+    Each item is (first sequence id, message count, ledger id, entry id). Entries with gaps in their
+    sequence ids cannot be described this way, and are left out.
+    """
+    first_ordinal: int = field(default=-1, compare=False)
+    """The ordinal of the batch's first message, or -1 for a duplicate or a delayed batch."""
+
+
+class Pace(NamedTuple):
+    """A topic's publish rate limits, and whether a producer is throttled. 0 means no limit."""
+
+    messages_per_s: int = 0
+    bytes_per_s: int = 0
+    throttled: bool = False
+
+
+class Delivery(NamedTuple):
+    """A stored entry that is being delivered to a consumer.
+
+    `skip` is a bitmap of the messages in the batch that the consumer must ignore. `picked` is empty
+    if the whole entry is sent. Otherwise the broker has removed messages from the entry, and
+    `picked` is a bitmap of the messages that remain.
+    """
+
+    ledger_id: int
+    entry_id: int
+    entry: bytes
+    skip: bytes
+    redelivery_count: int
+    epoch: int
+    picked: bytes = b""
+    suspects: bytes = b""
+    """A bitmap of the messages in the entry that may have crashed an earlier consumer.
+
+    A message is suspected if a consumer lost its connection before acknowledging the message.
+    """
+    last_chance: bool = False
+    """True if the messages in `suspects` reach the `max_deliveries` limit with this delivery."""
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """The access mode, such as shared or exclusive, that a producer requests for a topic."""
+
+    mode: AccessMode = AccessMode.SHARED
+    topic_epoch: int = 0
+    """The topic epoch from an exclusive producer's previous connection.
+
+    The topic epoch grows each time a new producer gets exclusive access. The value is 0 unless an
+    exclusive producer is reconnecting.
+    """
+    waiting: Callable[[], None] = lambda: None
+    """Called if the producer has to wait for exclusive access."""
+    partitions: int = 0
+    """The topic's number of partitions, as far as the producer knows.
+
+    For a producer name that the application chose, the broker remembers the first number given. It
+    reports that number to later producers with the same name, so that they can route messages in
+    the same way.
+    """
+    layout: Layout | None = None
+    """The layout by which the producer routes, or None if it chooses partitions itself."""
+    keeps_partition: bool = False
+    """True if the producer has a layout, but would use this partition after a shrink, too."""
+    topic_created_ms: int = 0
+    """The partition's creation time from the previous connection of a producer with a layout."""
+    takes_name_over: bool = True
+    """If false, the producer is refused while another producer has its name."""
+    has_generated_name: bool = False
+    """True if a protocol handler has generated the name, so it may have the reserved prefix."""
+    at_leader: bool = False
+    """If true, the topic must exist, and this broker must be its leader."""
+
+
+SHARED_ACCESS = Access()
+
+
+@dataclass(frozen=True, slots=True)
+class OpenConsumer:
+    """A request to open a consumer, or a reader if `subscription` is empty."""
+
+    topic: str
+    subscription: str
+    kind: SubscriptionKind = SubscriptionKind.EXCLUSIVE
+    initial_position: InitialPosition = InitialPosition.LATEST
+    durable: bool = True
+    consumer_name: str = ""
+    start: MessagePosition | None = None
+    start_inclusive: bool = False
+    filter: MessageFilter | None = None
+    start_time_ms: int = 0
+    """A new subscription starts at the first message stored at or after this time. 0 means
+    unset."""
+    hold_failed_keys: HoldFailedKeys = HoldFailedKeys.DEFAULT
+    max_deliveries: int = 0
+    """The number of deliveries after which a message is dead-lettered. 0 means no limit."""
+    dead_letter_topic: str = ""
+    """The topic for dead letters. Empty means the default dead-letter topic."""
+    must_exist: bool = False
+    """If true, a missing topic is not created.
+
+    A missing partition of an existing topic is still created.
+    """
+    follows_aborts: bool = False
+    """Whether the client understands `Aborted`."""
+    reports_begun: bool = False
+    """True if the client reports when it begins to process a message marked in `Delivery.suspects`.
+
+    The marked messages may have crashed an earlier consumer. The reports let the broker find out
+    which message causes the crashes.
+    """
+    return_token: str = ""
+    """The token that the broker issued on the consumer's previous connection.
+
+    The broker uses the token to recognize a reconnecting consumer.
+    """
+    unacknowledged: Sequence[MessagePosition] = ()
+    """The messages from the previous connection that the application is still processing."""
+    replicated: bool = False
+    """If true, the subscription is marked as replicated."""
+    roles: tuple[str, ...] = ()
+    """The client's roles. The broker publishes dead letters with the permissions of these roles.
+
+    The broker sets this field.
+    """
+    host: str = ""
+    """The client's host. The broker sets this field."""
+    peer: str = ""
+    """The client's connection, as in `Principal.peer`. The broker sets this field."""
+    joining: Joining = Joining.NEW
+    whole_topic: bool = False
+    """True if the consumer or reader takes all partitions of a topic, and follows resizes.
+
+    The `topic` field still names only one partition.
+    """
+    subscribed_ms: int = 0
+    """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
+    skipped_messages: int = 0
+    """The number of stored messages that a new subscription skips, summed over all partitions.
+
+    The broker sets this field if this request created the subscription.
+    """
+    layout_epoch: int = 0
+    """The layout epoch that a reconnecting reader of a whole topic has been reading."""
+    entry_formats: int = 0
+    """The `Formats` bits of the batches that the client can read. The broker converts others."""
+    schema: SchemaInfo | None = None
+    """If set, a new consumer is refused unless this schema can read the topic's messages."""
+    whole_entries: bool = False
+    """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
+    cuts_erased: bool = False
+    """If true, so does erasure (C6), when all that is left of the entry is sent at once."""
+    priority_level: int = 0
+    """Consumers of a higher level get messages only if those of lower levels cannot take them."""
+    start_ordinal: int | None = None
+    """The ordinal at which a new subscription starts. It overrides the other start fields."""
+    read_compacted: bool = False
+    """If true, the consumer gets only what compaction has kept of the compacted messages."""
+
+
+@dataclass(frozen=True, slots=True)
+class PullRequest:
+    """The limits of one pull call."""
+
+    max_messages: int
+    max_bytes: int
+    wait_s: float
+    lease_s: float
+    subscribe_only: bool = False
+    """If true, the call only creates a missing subscription, and returns no messages."""
+    lease_id: int = 0
+    """Labels the new leases, if several clients share the consumer name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failed:
+    """Negatively acknowledged messages. They count as failed, and are redelivered after a delay."""
+
+    positions: Sequence[MessagePosition]
+    delay_ms: int = 0
+    reason: str = ""
+    is_final: bool = False
+    """If true, they are dead-lettered now, provided that the subscription limits deliveries."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settlement:
+    """A pull consumer's request to acknowledge or release messages, or to extend their leases."""
+
+    subscription: str
+    consumer_name: str
+    individual: Sequence[MessagePosition] = ()
+    cumulative: MessagePosition | None = None
+    negative: Sequence[Failed] = ()
+    unused: Sequence[MessagePosition] = ()
+    """Unprocessed messages. They are redelivered without counting as failed."""
+    extend: Sequence[MessagePosition] = ()
+    lease_s: float = 0.0
+    close: bool = False
+    """If true, the consumer closes.
+
+    Its unacknowledged messages are redelivered without counting as failed.
+    """
+    append_times_ms: Mapping[tuple[int, int], int] = field(default_factory=dict)
+    """When the entries to acknowledge were stored, if the client knows, by ledger and entry id."""
+    lease_id: int = 0
+    """If not 0, only leases with this `PullRequest.lease_id` end early or are extended."""
+
+
+@dataclass(frozen=True, slots=True)
+class RedriveRequest:
+    """A request to republish dead letters.
+
+    `to` names the target topic. If `to` is empty, each message returns to its original topic. A
+    `max_messages` of 0 means all messages that exist when the redrive starts.
+    """
+
+    topic: str
+    subscription: str
+    to: str = ""
+    filter: MessageFilter | None = None
+    max_messages: int = 0
+    stall_timeout_s: float = REDRIVE_TIMEOUT_S
+
+
+@dataclass(slots=True)
+class RedriveProgress:
+    """The message counts of a running or finished redrive."""
+
+    moved: int = 0
+    unwanted: int = 0
+    without_target: int = 0
+    refused: int = 0
+    problem: str = ""
+    targets: dict[str, int] = field(default_factory=dict)
+    done: bool = False
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class CatalogTopic:
+    """A topic's name and its number of partitions, which is 0 if it is not partitioned."""
+
+    name: str
+    partitions: int = 0
+
+
+class TopicDescription(NamedTuple):
+    """An existing topic. A plain one has 0 `partitions`, and is addressed as partition 0."""
+
+    name: TopicName
+    partitions: int
+    created_ms: int
+
+    @property
+    def indexes(self) -> range:
+        return range(self.partitions or 1)
+
+    def partition(self, index: int) -> TopicName:
+        """Return the name of the log with this index. Raises PartitionNotFound."""
+        if index not in self.indexes:
+            raise PartitionNotFound(f"{self.name.full} has no partition {index}")
+        return self.name.with_partition(index) if self.partitions else self.name
+
+
+@dataclass(frozen=True, slots=True)
+class HeldUp:
+    """A notification that delivery is stalled, because the broker cannot read the next messages."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Withdrawn:
+    """A notification that the subscription has skipped all messages up to a position.
+
+    `through` is the last skipped position. The consumer must drop any skipped messages that it has
+    prefetched.
+    """
+
+    through: MessagePosition
+
+
+@dataclass(frozen=True, slots=True)
+class Repositioned:
+    """A notification that a seek has moved the subscription's cursor and started a new epoch.
+
+    The consumer must drop messages that were delivered in earlier epochs, that is, before the seek.
+    """
+
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class EpochReached:
+    """A notification to a reader that it was sent all messages before this layout epoch."""
+
+    layout_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class Aborted:
+    """A notification that the inputs of an aborted transaction are about to be redelivered.
+
+    With an `epoch`, the consumer must drop all prefetched messages, because they are sent again.
+    Otherwise it must give back those with these keys.
+    """
+
+    epoch: int = 0
+    keys: tuple[str, ...] = ()
+
+
+Notification = ConsumerEvent | HeldUp | Withdrawn | Repositioned | EpochReached | Aborted
+
+
+@dataclass(frozen=True, slots=True)
+class LookupResult:
+    """The result of looking up a topic."""
+
+    owner_address: str
+    topic: str
+    relay: bool = False
+    """True if the client cannot reach the topic's owner.
+
+    The client should then ask this broker to relay its streams to the owner.
+    """
+    partitions: int = 0
+    """The number of partitions, or 0 if the topic is not partitioned.
+
+    A partitioned topic has no single owner, so the client must look up each partition.
+    """
+    here: bool = False
+    """True if this broker is the owner. The client should keep using the same address."""
+    layout: Layout | None = None
+    """The layout of a resized topic. `partitions` then includes the partitions that drain."""
+
+
+def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
+    """Return the lookup result for a topic that this broker owns.
+
+    The result tells the client to stay on its current connection. `unreachable_address` is an
+    address to which the client has failed to connect, if any.
+    """
+    own = str(address)
+    # Clients of release 0.1.0 ignore `here`. Without `relay`, they would switch to the advertised
+    # address even if they cannot reach it.
+    return LookupResult(own, topic, relay=own == unreachable_address, here=True)
+
+
+OnReceipts = Callable[[list[Receipt]], None]
+"""A callback that receives one or more receipts, in the order of their batches."""
+
+OnDeliveries = Callable[[list[Delivery]], None]
+"""A callback that receives the deliveries of one frame."""
+
+OnEvent = Callable[[Notification], None]
+
+OnEnded = Callable[[MagnetarError], None]
+"""A callback that receives the error with which the broker ends a session.
+
+It is called at most once, and never after the client has closed the session.
+"""
+
+OnProgress = Callable[[RedriveProgress], None]
+
+OnTopics = Callable[[list[CatalogTopic]], None]
+"""A callback that receives all topics that match a watch, sorted by name."""

@@ -1,0 +1,182 @@
+"""Keeps the subscriptions of a partition consistent with the subscriptions of its partitioned
+topic.
+
+A newly added partition gets the topic's subscriptions when it loads, before it accepts a message.
+When a consumer creates or changes a subscription, the change applies to all partitions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+
+from broker.api.requests import InitialPosition, Joining, OpenConsumer, SubscriptionKind
+from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.agreement import agreed_settings, settings_of
+from broker.topic.subscriptions.start import kept_from
+from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
+from magnetar.errors import PartitionNotFound, TopicNotFound
+from magnetar.topic import TopicName
+from metadata import paths
+from metadata.levels import TOPIC_SUBSCRIPTIONS
+from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.store import MetadataStore
+from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
+
+Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
+"""A function that creates or changes a subscription in all partitions, as a consumer requests.
+
+Its third argument is a callback that returns True if another request has already made the change.
+The function then does nothing.
+
+The function returns how many stored messages lie before a new subscription's start position.
+"""
+
+
+class TopicSubscriptions:
+    """Applies the subscriptions of partitioned topics. Every method may raise MetadataError."""
+
+    def __init__(
+        self, store: MetadataStore, catalog: TopicCatalog, level: Callable[[], int]
+    ) -> None:
+        self.records = SubscriptionRepository(store)
+        self._catalog = catalog
+        self._level = level
+        self.subscribe: Subscribe | None = None
+        """The function that changes a subscription in all partitions.
+
+        `broker.service.administration` sets it when the broker starts.
+        """
+
+    @property
+    def supported(self) -> bool:
+        """Whether all brokers support subscriptions that span the partitions of a topic."""
+        return self._level() >= TOPIC_SUBSCRIPTIONS
+
+    async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
+        """Return the record of a partitioned topic, given its name or the name of one of its
+        partitions.
+
+        Return None if the partitioned topic does not exist or is being deleted.
+        """
+        try:
+            record = await self._catalog.existing(name.base)
+        except TopicNotFound:
+            return None
+        if isinstance(record, PartitionedTopicRecord) and not record.deleting:
+            return record
+        return None
+
+    async def load(self, topic: Topic) -> None:
+        """Give a newly loaded partition the layout and the subscriptions of its topic."""
+        name = TopicName.parse(topic.name)
+        if name.partition < 0 or (base := await self.base_of(name)) is None:
+            return
+        if base.layout is not None and name.partition >= base.partitions and not topic.terminated:
+            # A broker with outdated metadata has just created it. No consumer would read it.
+            raise PartitionNotFound(f"{topic.name} was removed")
+        await topic.layout.load(base.layout)
+        # It may have been removed and added again since a subscription was recorded (Z6).
+        may_be_new = base.layout is not None and not topic.log.has_had_messages
+        keys = await self.records.keys(base)
+        present = {paths.key_of(one.name): one for one in topic.durable_subscriptions()}
+        for key in keys:
+            if key in present:
+                self._link(present[key], base)
+                continue
+            record = await self.records.find(base, key)
+            if record is not None and (may_be_new or name.partition >= record.partitions):
+                await self.adopt(topic, base, record, None)
+        topic.replication.subscriptions.topic_deletions = partial(self.records.deletions, base)
+        if topic.replication.routes:
+            # A peer may have given this partition a subscription that was deleted here before.
+            for deleted, time_ms in (await self.records.deletions(base)).items():
+                topic.replication.subscriptions.restore_deletion(deleted, time_ms)
+
+    async def record_deletion(self, topic: Topic, subscription: str) -> None:
+        """Store a partition's deletion of a replicated subscription for the whole topic.
+
+        Partitions that are loaded or added later then send the deletion to the peers too.
+        """
+        time_ms = topic.replication.subscriptions.deleted_ms(subscription)
+        if time_ms and (base := await self.base_of(TopicName.parse(topic.name))) is not None:
+            await self.records.add_deletion(base, subscription, time_ms)
+
+    async def adopt(
+        self,
+        topic: Topic,
+        base: PartitionedTopicRecord,
+        record: SubscriptionRecord,
+        floor: int | None,
+    ) -> None:
+        """Create or update the partition's subscription to match the topic-wide `record`.
+
+        `floor` is the ordinal (message number) at which a new subscription starts. None means the
+        earliest message.
+        """
+        created_ms = record.created_ms if floor is None else 0
+        if floor is None:
+            floor = await kept_from(topic.log, InitialPosition.EARLIEST)
+        subscription = await topic.obtain_subscription(
+            record.name,
+            SubscriptionKind(record.type),
+            floor,
+            record.settings,
+            created_ms=created_ms,
+        )
+        topic.replication.subscribed(subscription, requested=record.replicated)
+        self._link(subscription, base)
+        await subscription.change_settings(record.settings)
+
+    async def admit(self, topic: Topic, request: OpenConsumer) -> OpenConsumer:
+        """Create or update the subscription on all partitions, if a joining consumer needs the
+        change.
+
+        Return the request that the consumer must then use to join this partition. If the consumer's
+        settings conflict with the subscription's, raises ConsumerBusy, InvalidArgument or
+        ConnectionFailed (see `agreed_settings`).
+        """
+        name = TopicName.parse(topic.name)
+        lasting = name.persistent and request.durable and request.subscription
+        if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
+            return request
+        own_name = broadcast_groups.with_internal_name(
+            request, topic.state.subscriptions
+        ).subscription
+        found = topic.state.subscriptions.get(own_name)
+        if found is not None and not found.deleted:
+            if request.joining is Joining.RECONNECTING:
+                return request
+            if found.delete_record is None and not request.whole_topic:
+                return request
+        fits = partial(_fits, topic, own_name, request)
+        if fits():
+            return replace(request, joining=Joining.AGREED)
+        base = await self.base_of(name)
+        if base is None or not (
+            request.whole_topic or await self.records.find(base, paths.key_of(own_name))
+        ):
+            return request
+        topic.check_consumer_limit()
+        skipped = await self.subscribe(base, replace(request, subscription=own_name), fits)
+        return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
+
+    def _link(self, subscription: Subscription, base: PartitionedTopicRecord) -> None:
+        subscription.delete_record = partial(self.records.delete, base, subscription.name)
+
+
+def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
+    """Return whether the partition already has the subscription exactly as the consumer wants it.
+
+    If the consumer's settings conflict with the subscription's, raises ConsumerBusy,
+    InvalidArgument or ConnectionFailed (see `agreed_settings`).
+    """
+    found = topic.state.subscriptions.get(name)
+    if found is None or found.deleted:
+        return False
+    wanted = settings_of(request, topic.name)
+    agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
+    return found.delete_record is not None and agreed == found.settings

@@ -1,0 +1,127 @@
+"""The owner's end of a link. It handles the requests in their order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import NoReturn, Protocol
+
+from broker.api.requests import OnEnded
+from broker.cluster.links.link_pb2 import Open, Request, Response
+from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.wire.errors import to_error
+
+Respond = Callable[[Response], None]
+Later = Coroutine[object, object, Response]
+
+_log = logging.getLogger(__name__)
+
+
+class Handler(Protocol):
+    async def handle(self, request: Request) -> Response | Later | None:
+        """Return the response, or the work that gives it while later requests are handled.
+
+        None means that the request has no response, or that the handler sends it.
+        """
+
+    def close(self) -> None: ...
+
+
+class Stream(Protocol):
+    """The other broker's view of a session."""
+
+    def send(self, request: Request) -> None: ...
+
+    def close(self) -> None: ...
+
+
+OpenLink = Callable[[str, Respond, OnEnded], Stream]
+"""Opens a stream to the broker at an address. The last argument is called if it breaks."""
+
+
+def failure(error: MagnetarError, request_id: int = 0) -> Response:
+    return Response(id=request_id, error=to_error(error).SerializeToString())
+
+
+class Session:
+    """A `Stream`. Credit and the other broker's limits bound its queue of requests."""
+
+    def __init__(
+        self, respond: Respond, open_handler: Callable[[Open, Session], Awaitable[Handler]]
+    ) -> None:
+        self._respond = respond
+        self._open_handler = open_handler
+        self._handler: Handler | None = None
+        self._requests: deque[Request] = deque()
+        self._arrived = Waiters()
+        self._tasks: dict[asyncio.Task[Response], int] = {}
+        self.closed = False
+        self.on_release: Callable[[], None] = lambda: None
+        self._spawn(self._serve())
+
+    def send(self, request: Request) -> None:
+        if request.HasField("ping"):
+            self.respond(Response())
+        elif request.HasField("release"):  # at once, because the other broker closes next
+            self.on_release()
+        else:
+            self._requests.append(request)
+            self._arrived.wake()
+
+    def respond(self, response: Response) -> None:
+        if not self.closed:
+            self._respond(response)
+
+    def end(self, error: MagnetarError) -> None:
+        self.respond(failure(error))
+        self.close()
+
+    def close(self) -> None:
+        if not self.closed:
+            self.closed = True
+            self._requests.clear()  # the cancellation takes effect only when `_serve` waits
+            for task in self._tasks:
+                task.cancel()
+            if self._handler is not None:
+                self._handler.close()
+
+    def _spawn(self, work: Later, request_id: int = 0) -> None:
+        task = asyncio.get_running_loop().create_task(work, name="queue link")
+        self._tasks[task] = request_id
+        task.add_done_callback(self._finished)
+
+    def _finished(self, task: asyncio.Task[Response]) -> None:
+        request_id = self._tasks.pop(task)
+        if task.cancelled():
+            return
+        if (error := task.exception()) is None:
+            task.result().id = request_id
+            self.respond(task.result())
+        elif not isinstance(error, MagnetarError):
+            _log.error("a request for a queue failed", exc_info=error)
+            self.end(ConnectionFailed("a request failed at the queue's owner; see its log"))
+        elif request_id:
+            self.respond(failure(error, request_id))
+        else:
+            self.end(error)
+
+    async def _serve(self) -> NoReturn:
+        while True:
+            while not self._requests:
+                await self._arrived.wait()
+            request = self._requests.popleft()
+            if self._handler is None:
+                self._handler = await self._open_handler(request.open, self)
+            try:
+                result = await self._handler.handle(request)
+            except MagnetarError as error:
+                self.respond(failure(error, request.id))
+                continue
+            if isinstance(result, Response):
+                result.id = request.id
+                self.respond(result)
+            elif result is not None:
+                self._spawn(result, request.id)

@@ -1,0 +1,224 @@
+"""Background work on a broker's loaded topics.
+
+It runs periodic maintenance and applies changed policies. It also resumes dispatch that was paused
+because the metadata store did not respond.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from itertools import count
+from typing import Final
+
+from broker.cluster.ownership.memory_topics import MemoryTopics
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.peers.directory import PeerDirectory
+from broker.settings import BrokerLimits
+from broker.topic.log.tail_cache import TailCache
+from broker.topic.topic import Topic
+from ledger.managed_log import LogPolicy
+from ledger.quorum import Quorums
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.topic import TopicName
+from metadata.store import MetadataStore, SessionState
+from tenants.policies import TopicPolicies
+from tenants.resolver import PolicyResolver
+
+SILENCE_SHARE: Final = 2 / 3
+"""The fraction of the session timeout after which a silent metadata store stops exclusive dispatch.
+
+Exclusive dispatch promises that only one consumer receives the messages. It must stop before the
+session expires, because another broker may then serve the topic too.
+"""
+MAINTAINED_AT_ONCE: Final = 64
+MAX_POSTPONED_S: Final = 60
+"""How long periodic maintenance may wait while many topics are loading, as in a takeover."""
+
+_log = logging.getLogger(__name__)
+
+
+class SessionGate:
+    """Allows delivery to an exclusive consumer only while the metadata store has responded
+    recently.
+
+    After a long silence, this broker's session may have expired. Another broker may then own the
+    topic, and deliver to a second consumer.
+    """
+
+    __slots__ = ("_store",)
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    @property
+    def open(self) -> bool:
+        store = self._store
+        if store.state is SessionState.CONNECTED:
+            silence_s = store.silence_s()
+            return silence_s == 0 or silence_s < store.session_timeout_s * SILENCE_SHARE
+        return (
+            store.state is SessionState.SUSPENDED
+            and store.silence_s() < store.session_timeout_s * SILENCE_SHARE
+        )
+
+
+class Maintenance:
+    """Runs periodic maintenance on the loaded topics, and calls `unload` for each idle topic."""
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        gate: SessionGate,
+        registry: TopicRegistry,
+        memory: MemoryTopics,
+        resolver: PolicyResolver,
+        clock: Clock,
+        limits: BrokerLimits,
+        unload: Callable[[Topic], Awaitable[None]],
+        peers: PeerDirectory,
+        cache: TailCache,
+    ) -> None:
+        self._store = store
+        self._gate = gate
+        self._registry = registry
+        self._memory = memory
+        self._resolver = resolver
+        self._clock = clock
+        self._limits = limits
+        self._unload = unload
+        self._peers = peers
+        self._cache = cache
+        self.policy_changes = 0
+        self._running: list[asyncio.Task[None]] = []
+        self._maintaining: dict[str, asyncio.Task[None]] = {}
+        self._policies_task: asyncio.Task[None] | None = None
+        self._policies_stale = False
+
+    def start(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._running = [
+            loop.create_task(self._maintain_forever(), name="maintenance"),
+            loop.create_task(self._reopen_gate_forever(), name="gate"),
+        ]
+
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """The tasks to cancel when the broker stops."""
+        policies = [] if self._policies_task is None else [self._policies_task]
+        return [*self._running, *self._maintaining.values(), *policies]
+
+    def wake_all(self) -> None:
+        """Wake all dispatchers, so that dispatch resumes after a metadata outage."""
+        for topic in self._registry.all():
+            topic.wake_dispatch()
+
+    def policies_changed(self) -> None:
+        self.policy_changes += 1
+        self.follow_policies()
+
+    def follow_policies(self) -> None:
+        """Schedule an update of the policies of all loaded topics."""
+        if self._policies_task is None or self._policies_task.done():
+            self._policies_task = asyncio.get_running_loop().create_task(self._follow_policies())
+        else:
+            self._policies_stale = True
+
+    async def maintain(self, topic: Topic) -> None:
+        """Run the topic's periodic maintenance, or unload the topic.
+
+        The topic is unloaded if it is idle. It is also unloaded if this cluster has become a
+        standby for the topic, because a standby cluster must refuse producers.
+        """
+        try:
+            if topic.closing:
+                return  # the task that is closing the topic also releases it
+            idle_s = self._clock.monotonic_s() - topic.last_used_s
+            unused = not topic.needs_owner and idle_s >= self._limits.idle_unload_s
+            if unused or self._enters_standby(topic):
+                await self._unload(topic)
+            elif topic.memory is None or await self._memory.keep_or_leave(topic):
+                await topic.maintain()
+        except MagnetarError as error:
+            _log.warning("%s: maintenance was postponed: %s", topic.name, error)
+        finally:
+            self._maintaining.pop(topic.name, None)
+
+    async def _maintain_forever(self) -> None:
+        for turn in count():
+            await self._clock.sleep(self._limits.maintenance_interval_s)
+            self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
+            for _ in range(MAX_POSTPONED_S):
+                if not self._registry.is_loading_many():
+                    break
+                await self._clock.sleep(1)
+            now_s, topics = self._clock.monotonic_s(), self._registry.all()
+            stride = 1 + len(topics) // self._limits.maintained_unused_topics
+            for number, topic in enumerate(topics):
+                topic.sample_traffic(now_s)
+                if (number + turn) % stride == 0 or topic.in_use:
+                    self._maintain_soon(topic)
+                if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
+                    await yield_to_loop()
+
+    async def _reopen_gate_forever(self) -> None:
+        was_open = True
+        while True:
+            await self._clock.sleep(self._store.session_timeout_s / 12)
+            now_open = self._gate.open
+            if now_open and not was_open:
+                self.wake_all()
+            was_open = now_open
+
+    async def _follow_policies(self) -> None:
+        """Apply the current policies to all topics.
+
+        A topic keeps its old policies if the new ones cannot be read.
+        """
+        self._policies_stale = True
+        while self._policies_stale:
+            self._policies_stale = False
+            for number, topic in enumerate(self._registry.all(), 1):
+                if number % MAINTAINED_AT_ONCE == 0:
+                    await yield_to_loop()  # cached policies are resolved without yielding
+                if not await self._memory.keep_or_drop(topic):
+                    continue
+                try:
+                    policies = await self._resolver.resolve(TopicName.parse(topic.name))
+                except MagnetarError as error:
+                    _log.warning(
+                        "%s: cannot read the policies, keeping the old ones: %s",
+                        topic.name,
+                        error,
+                    )
+                else:
+                    topic.follow(policies, log_policy(policies))
+                    topic.standby = topic.standby and policies.standby(self._peers.own_name)
+                    if self._enters_standby(topic):
+                        self._maintain_soon(topic)
+
+    def _enters_standby(self, topic: Topic) -> bool:
+        """Return whether this cluster became a standby for the topic after loading the topic.
+
+        A standby cluster refuses producers, so the caller must then unload the topic. Unloading
+        completes the pending publishes, and makes the clients look up the topic again.
+        """
+        return not topic.standby and bool(topic.policies.standby(self._peers.own_name))
+
+    def _maintain_soon(self, topic: Topic) -> None:
+        """Maintain the topic in its own task, so that slow bookies do not delay other topics."""
+        if topic.name not in self._maintaining:
+            task = asyncio.get_running_loop().create_task(self.maintain(topic))
+            self._maintaining[topic.name] = task
+
+
+def log_policy(policies: TopicPolicies) -> LogPolicy:
+    """Return the part of a topic's policies that applies to its log."""
+    return LogPolicy(
+        Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum),
+        policies.max_ledger_bytes,
+        policies.max_ledger_entries,
+        policies.max_ledger_age_ms,
+    )

@@ -1,0 +1,271 @@
+"""Decides which broker serves a topic.
+
+The owner named in the topic's record serves the topic as long as that broker stays registered. This
+decision only routes clients. Safety comes from ledger fencing and compare-and-set on the record.
+
+A client may report in a lookup that it cannot reach the owner. This broker then probes the owner
+itself, so that one client's bad network cannot move a topic. If the owner responds, this broker
+relays the client's streams to the owner. Otherwise the topic is taken over, by the broker that
+hashing selects among the others, so that they share the work. If that broker does not respond, this
+one takes the topic. Takeovers are rate-limited.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import zlib
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from enum import Enum
+from functools import partial
+from hashlib import blake2b
+from typing import Final, Protocol
+
+from broker.cluster.ownership.placement import Placement
+from broker.settings import BrokerLimits
+from magnetar.concurrency.shared_calls import SharedCalls
+from magnetar.errors import ConnectionFailed, MagnetarError, NotFound, NotOwner
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Address
+from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository, not_draining
+from metadata.levels import EVEN_PLACEMENT, common_level
+from metadata.topics import Owner
+
+_log = logging.getLogger(__name__)
+
+
+class ProbeResult(Enum):
+    """The result of connecting to another broker's port."""
+
+    ALIVE = "alive"
+    REFUSED = "refused"
+    SILENT = "silent"
+
+
+class Probe(Protocol):
+    """Checks whether another broker responds."""
+
+    async def probe(self, address: Address, timeout_s: float) -> ProbeResult: ...
+
+    async def is_ready(self, address: Address, timeout_s: float) -> bool:
+        """Return whether the broker reports that it is serving and can reach the metadata store."""
+
+
+class Verdict(Enum):
+    """The way in which a topic is served: by this broker, by another, or through a relay."""
+
+    HERE = "here"
+    ELSEWHERE = "elsewhere"
+    RELAY = "relay"
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The outcome of deciding which broker serves a topic.
+
+    `former` is the previous owner, if this broker takes the topic from a broker that is still
+    registered. `hold_back` is true if that broker may still be delivering messages. Subscriptions
+    that must not be served by two brokers at once then pause, until that broker is gone or a
+    session timeout has passed.
+    """
+
+    verdict: Verdict
+    broker: BrokerRegistration | None = None
+    former: Owner | None = None
+    hold_back: bool = False
+
+
+HERE = Decision(Verdict.HERE)
+DELEGATION_TIMEOUT_S: Final = 1.0
+"""Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
+
+Delegate = Callable[[BrokerRegistration, str, str], Awaitable[None]]
+"""Asks a broker to take a topic over from the owner at the given address."""
+
+
+class TakeoverLimiter:
+    """Limits takeovers with a token bucket for all topics and a minimum interval per topic."""
+
+    def __init__(self, limits: BrokerLimits, clock: Clock) -> None:
+        self._limits = limits
+        self._clock = clock
+        self._tokens = limits.takeovers_per_second
+        self._filled_s = clock.monotonic_s()
+        self._last_s: dict[str, float] = {}
+
+    def allow(self, topic: str) -> bool:
+        """Take a token for a takeover of the topic. Return False if either limit forbids it."""
+        now_s = self._clock.monotonic_s()
+        rate = self._limits.takeovers_per_second
+        self._tokens = min(rate, self._tokens + (now_s - self._filled_s) * rate)
+        self._filled_s = now_s
+        pause_s = self._limits.takeover_pause_s
+        while self._last_s and now_s - next(iter(self._last_s.values())) >= pause_s:
+            del self._last_s[next(iter(self._last_s))]
+        if self._tokens < 1 or topic in self._last_s:
+            return False
+        self._tokens -= 1
+        self._last_s[topic] = now_s
+        return True
+
+
+def preferred(
+    topic: str, brokers: tuple[BrokerRegistration, ...], level: int | None = None
+) -> BrokerRegistration | None:
+    """Choose the broker for an unowned topic by rendezvous hashing.
+
+    All brokers make the same choice, and few topics move when a broker joins or leaves.
+
+    The hash function differs between releases. It is selected by `level`, the newest feature
+    version that all brokers support. By default, `level` is computed from `brokers`, so pass it if
+    `brokers` is only part of the cluster.
+    """
+    level = common_level(brokers) if level is None else level
+    weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32
+    return max(
+        not_draining(brokers),
+        key=lambda one: (weight(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
+        default=None,
+    )
+
+
+def _blake2(data: bytes) -> int:
+    """Return a 64-bit hash. Unlike CRC32, it spreads similar names evenly over the brokers."""
+    return int.from_bytes(blake2b(data, digest_size=8).digest(), "big")
+
+
+class Ownership:
+    """Decides which broker serves a persistent topic. It does not change topic records."""
+
+    def __init__(
+        self,
+        me: Callable[[], BrokerRegistration],
+        brokers: BrokerRepository,
+        directory: BrokerDirectory,
+        placement: Placement,
+        probe: Probe,
+        delegate: Delegate,
+        clock: Clock,
+        limits: BrokerLimits,
+    ) -> None:
+        self._me = me
+        self._delegate = delegate
+        self._clock = clock
+        self._skipped_until_s: dict[str, float] = {}
+        """The brokers that have recently failed a request to take a topic over."""
+        self._ended_incarnation: str | None = None
+        """The registration that was last found to be gone. It can never return."""
+        self._brokers = brokers
+        self._directory = directory
+        self._placement = placement
+        self._probe = probe
+        self._probes: SharedCalls[str, ProbeResult] = SharedCalls()
+        self._limits = limits
+        self._limiter = TakeoverLimiter(limits, clock)
+        self.takeovers_total = 0
+
+    async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
+        """Return the owner's registration, or None if that broker has stopped or registered anew.
+
+        An owner that is missing from the cached broker list is looked up in the metadata store,
+        because the cache may lag.
+        """
+        cached = self._directory.get(owner.broker_id)
+        if cached is not None and cached.incarnation == owner.incarnation:
+            return cached
+        if owner.incarnation == self._ended_incarnation:
+            return None
+        try:
+            current = await self._brokers.get(owner.broker_id)
+        except NotFound:
+            self._ended_incarnation = owner.incarnation
+            return None
+        return current if current.incarnation == owner.incarnation else None
+
+    async def for_opening(self, owner: Owner | None) -> Decision:
+        """Decide which broker serves a topic that a client is opening on this broker.
+
+        If the topic's owner is another live broker, the owner serves the topic. Otherwise this
+        broker serves it.
+        """
+        if owner is None or self._is_me(owner):
+            return HERE
+        alive = await self.owner_alive(owner)
+        return HERE if alive is None else Decision(Verdict.ELSEWHERE, alive)
+
+    async def for_lookup(
+        self, topic: str, owner: Owner | None, unreachable_address: str, *, delegated: bool = False
+    ) -> Decision:
+        """Decide where a client that looks up the topic should go.
+
+        `unreachable_address` is an address to which the client failed to connect, or "".
+        `delegated` is true if another broker asks this one to take the topic over.
+        """
+        if owner is not None and self._is_me(owner):
+            return HERE
+        target = None if owner is None else await self.owner_alive(owner)
+        owned = target is not None
+        if target is None:
+            allowed = await self._placement.brokers_for(topic)
+            target = preferred(topic, allowed, common_level(self._directory.all()))
+            if delegated or target is None or target.broker_id == self._me().broker_id:
+                return HERE
+        if str(target.address) != unreachable_address:
+            return Decision(Verdict.ELSEWHERE, target)
+        result = await self._probed(target)
+        if not owned:
+            return HERE
+        if result is ProbeResult.ALIVE:
+            return Decision(Verdict.RELAY, target)
+        # The successor probes the owner again, which must fit into the timeout.
+        fits = (
+            result is ProbeResult.REFUSED or self._limits.probe_timeout_s < DELEGATION_TIMEOUT_S / 2
+        )
+        if fits and not delegated and (successor := await self._hand_to_successor(topic, target)):
+            return Decision(Verdict.ELSEWHERE, successor)
+        if not self._limiter.allow(topic):
+            return Decision(Verdict.ELSEWHERE, target)
+        return Decision(Verdict.HERE, None, owner, hold_back=result is ProbeResult.SILENT)
+
+    async def _probed(self, broker: BrokerRegistration) -> ProbeResult:
+        probe = partial(self._probe.probe, broker.address, self._limits.probe_timeout_s)
+        return await self._probes.join(broker.incarnation, probe)
+
+    async def _hand_to_successor(
+        self, topic: str, owner: BrokerRegistration
+    ) -> BrokerRegistration | None:
+        """Ask the broker that hashing selects to take the topic, and return it if it does."""
+        if len(self._directory.all()) <= 2:
+            return None
+        allowed, now_s = await self._placement.brokers_for(topic), self._clock.monotonic_s()
+        skipped = {one: at_s for one, at_s in self._skipped_until_s.items() if now_s < at_s}
+        self._skipped_until_s = skipped
+        others = tuple(one for one in allowed if one.broker_id not in (owner.broker_id, *skipped))
+        successor = preferred(topic, others, common_level(self._directory.all()))
+        if successor is None or successor.broker_id == self._me().broker_id:
+            return None
+        try:
+            async with asyncio.timeout(DELEGATION_TIMEOUT_S):
+                if await self._probed(successor) is ProbeResult.REFUSED:
+                    raise ConnectionFailed("it refuses connections")
+                await self._delegate(successor, topic, str(owner.address))
+        except NotOwner:
+            return None
+        except (MagnetarError, TimeoutError) as error:
+            _log.info("%s did not take %s over: %r", successor.broker_id, topic, error)
+            self._skip(successor)
+            return None
+        except asyncio.CancelledError:
+            # The client's timeout is shorter, so its retry must not wait too.
+            self._skip(successor)
+            raise
+        return successor
+
+    def _skip(self, broker: BrokerRegistration) -> None:
+        until_s = self._clock.monotonic_s() + self._limits.takeover_pause_s
+        self._skipped_until_s[broker.broker_id] = until_s
+
+    def _is_me(self, owner: Owner) -> bool:
+        me = self._me()
+        return owner.broker_id == me.broker_id and owner.incarnation == me.incarnation

@@ -1,0 +1,94 @@
+"""Handles a loaded topic that changes owners while its old owner may still be running."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.topic.topic import Topic
+from magnetar.errors import MagnetarError, NotFound
+from metadata.brokers import BrokerDirectory
+from metadata.store import Cancel, MetadataStore
+from metadata.topics import Owner, TopicRepository
+
+
+class TakeoverWatch:
+    """Handles a topic changing owners while its former owner may still be running.
+
+    If another broker has taken a topic from this broker, the topic is closed here at once.
+
+    If this broker has taken a topic, the former owner may still be delivering its messages.
+    Subscriptions that must not be served by two brokers at once are paused until that owner is
+    gone.
+    """
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        topics: TopicRepository,
+        registry: TopicRegistry,
+        directory: BrokerDirectory,
+    ) -> None:
+        self._store = store
+        self._topics = topics
+        self._registry = registry
+        self._directory = directory
+        self._watches: dict[str, Cancel] = {}
+        self._former_owners: dict[str, Owner] = {}
+
+    def watch(self, topic: Topic, mine: Owner) -> None:
+        """Close the topic as soon as its metadata record names another owner.
+
+        `mine` identifies this broker's ownership. Safety does not depend on this watch, because the
+        new owner fences the log. The watch only sends clients to the new owner sooner.
+        """
+        loop = asyncio.get_running_loop()
+        reading: list[asyncio.Task[None]] = []
+
+        async def read() -> None:
+            with suppress(MagnetarError):
+                try:
+                    owner = (await self._topics.peek(topic.name)).owner
+                except NotFound:
+                    owner = None
+                if owner != mine and not topic.closing:
+                    topic.abandon()
+
+        def changed() -> None:
+            if not topic.closing and (not reading or reading[0].done()):
+                reading[:] = [loop.create_task(read())]
+            elif reading:
+                reading[0].add_done_callback(lambda _task: None if topic.closing else changed())
+
+        self._watches[topic.name] = self._topics.watch(topic.name, changed)
+
+    def hold_back(self, topic: Topic, former: Owner) -> None:
+        """Pause the subscriptions that must not be served by two brokers at once.
+
+        They resume when the topic's former owner is gone, or after one session timeout.
+        """
+        self._former_owners[topic.name] = former
+        topic.hold_back_exclusive(self._store.session_timeout_s)
+
+    def brokers_changed(self) -> None:
+        """Resume the paused subscriptions of each topic whose former owner is no longer
+        registered.
+        """
+        for name, former in list(self._former_owners.items()):
+            alive = self._directory.get(former.broker_id)
+            if alive is None or alive.incarnation != former.incarnation:
+                self._former_owners.pop(name, None)
+                if (topic := self._registry.get(name)) is not None:
+                    topic.resume_exclusive()
+
+    def forget(self, name: str) -> None:
+        """Stop tracking a topic."""
+        self._former_owners.pop(name, None)
+        if (cancel := self._watches.pop(name, None)) is not None:
+            cancel()
+
+    def stop(self) -> None:
+        for cancel in self._watches.values():
+            cancel()
+        self._watches.clear()

@@ -1,0 +1,250 @@
+"""Loads unused topics that need maintenance.
+
+Retention and message expiry also apply to topics that no broker has loaded, and a topic's last
+owner may have left work unfinished. Hashing therefore assigns each topic to one broker. The broker
+slowly scans its assigned topics, and loads a topic if it needs maintenance. Regular maintenance
+then does the work and unloads the topic again.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+from broker.cluster.ownership.claims import RELEASED, Claims
+from broker.cluster.ownership.ownership import Ownership, preferred
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.settings import BrokerLimits
+from broker.topic.compaction.ages import expiry_ms
+from broker.topic.compaction.compactor import threshold_bytes
+from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerDirectory
+from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRepository, TenantRepository
+from metadata.topics import NO_LEDGER_ID, TopicRecord, TopicRepository
+from metadata.unloaded_state import UnloadedState
+from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
+from tenants.resolver import PolicyResolver
+
+REVISIT_MS = 24 * 3_600_000
+"""How long to wait before loading a topic for maintenance again, if the last load freed no
+space.
+"""
+
+_log = logging.getLogger(__name__)
+
+Visit = Callable[[str], Awaitable[object]]
+"""A function that takes a full topic name, and loads the topic or finishes its deletion."""
+
+
+class TopicScanner:
+    def __init__(
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        registry: TopicRegistry,
+        ownership: Ownership,
+        directory: BrokerDirectory,
+        broker_id: str,
+        open_topic: Visit,
+        finish_deletion: Visit,
+        clock: Clock,
+        limits: BrokerLimits,
+        claims: Claims,
+    ) -> None:
+        self._tenants = TenantRepository(store)
+        self._namespaces = NamespaceRepository(store)
+        self._topics = TopicRepository(store)
+        self._resolver = resolver
+        self._registry = registry
+        self._ownership = ownership
+        self._directory = directory
+        self._broker_id = broker_id
+        self._open_topic = open_topic
+        self._finish_deletion = finish_deletion
+        self._clock = clock
+        self._limits = limits
+        self._claims = claims
+        self._partitioned = PartitionedTopicRepository(store)
+        self._ending: set[str] = set()
+        """The partitioned topics that were being deleted during the last scan."""
+        self._visited: OrderedDict[str, tuple[int, int]] = OrderedDict()
+        self.visits = 0
+        """The number of topics loaded only for maintenance."""
+        self.remove_drained: Visit | None = None
+        """Deletes a shrunk topic's drained partitions. `broker.service.administration` sets it."""
+
+    async def run(self, finish_partitioned: Visit | None) -> None:
+        """Scan periodically until cancelled."""
+        while True:
+            await self._clock.sleep(self._limits.topic_scan_interval_s)
+            try:
+                await self.scan(finish_partitioned)
+            except MagnetarError as error:
+                _log.info("checking unused topics was postponed: %s", error)
+            except Exception:
+                _log.exception("checking unused topics failed")
+
+    async def scan(self, finish_partitioned: Visit | None = None) -> None:
+        """Scan once. Raises MetadataError.
+
+        `finish_partitioned` resumes the interrupted deletion of a partitioned topic.
+        """
+        seen, self._ending = self._ending, set()
+        async for name in self._mine():
+            await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
+            try:
+                record = await self._topics.peek(name.full)
+            except InvalidArgument:
+                await self._check_partitioned(name, finish_partitioned, is_stuck=name.full in seen)
+                continue  # its partitions are listed separately
+            except MagnetarError as error:
+                _log.info("%s was not checked; trying again in the next scan: %s", name, error)
+                continue
+            try:
+                if await self._is_due(name, record):
+                    await self._visit(name, record)
+            except MagnetarError as error:
+                _log.info("%s was not loaded; trying again in the next scan: %s", name, error)
+
+    async def _check_partitioned(
+        self, name: TopicName, finish: Visit | None, *, is_stuck: bool
+    ) -> None:
+        """Delete a partitioned topic's drained partitions, or resume its stuck deletion.
+
+        `is_stuck` means that the previous scan also found the topic being deleted.
+        """
+        try:
+            record = await self._partitioned.read(name.full)
+            if not isinstance(record, PartitionedTopicRecord):
+                return
+            if not record.deleting:
+                if self.remove_drained and record.current_layout.partitions < record.partitions:
+                    await self.remove_drained(name.full)
+                return
+            self._ending.add(name.full)
+            if is_stuck and finish is not None:
+                _log.info("resuming the deletion of %s", name)
+                await finish(name.full)
+        except MagnetarError as error:
+            _log.info("deleting %s or its partitions was postponed: %s", name, error)
+
+    async def _mine(self) -> AsyncIterator[TopicName]:
+        """Yield the topics that this broker must check for maintenance.
+
+        A topic qualifies if hashing assigns it to this broker, or if its record may still name this
+        broker as the owner. Topics that are loaded here are skipped.
+        """
+        gone = set(self._claims.names)
+        for tenant in await self._tenants.list():
+            for namespace in await self._namespaces.list(tenant):
+                for full in await self._topics.list(tenant, namespace):
+                    gone.discard(full)
+                    mine = full in self._claims.names or self._is_preferred(full)
+                    if mine and self._registry.get(full) is None:
+                        yield TopicName.parse(full)
+        self._claims.names -= gone
+
+    def _is_preferred(self, full: str) -> bool:
+        chosen = preferred(full, self._directory.all())
+        return chosen is not None and chosen.broker_id == self._broker_id
+
+    async def _is_due(self, name: TopicName, record: TopicRecord) -> bool:
+        if self._registry.is_busy_with(name.full):
+            return False
+        owner = record.owner
+        if owner is not None and owner.incarnation == RELEASED:
+            owner = None
+        has_ledgers = record.pages or record.every_ledger
+        alive = None if owner is None else await self._ownership.owner_alive(owner)
+        if alive is not None and alive.broker_id == self._broker_id:
+            # The topic failed here or could not be released, so other brokers skip it.
+            return bool(record.deleting or has_ledgers)
+        self._claims.names.discard(name.full)
+        if alive is not None or not self._is_preferred(name.full):
+            return False
+        if owner is not None and has_ledgers:
+            return True  # the owner died, and may have left work unfinished
+        if record.deleting or record.doomed_ledgers or record.has_schedule:
+            return True
+        if record.compaction.target:
+            return True
+        if record.oldest_ledger == NO_LEDGER_ID and record.compaction.run is None:
+            return False
+        if record.unloaded is None and name.full not in self._visited:
+            return True  # an older release unloaded it, without recording its backlogs
+        if record.pages:
+            record, _ = await self._topics.get(name.full)
+        policies, now_ms = await self._resolver.resolve(name), self._clock.wall_ms()
+        dues_ms = [*dues_ms_of(record, policies), *_compaction_dues_ms(record, policies, now_ms)]
+        oldest, visited_ms = self._visited.get(name.full, (NO_LEDGER_ID, 0))
+        if oldest != record.oldest_ledger or now_ms - visited_ms >= REVISIT_MS:
+            visited_ms = 0
+        return any(visited_ms < due_ms <= now_ms for due_ms in dues_ms)
+
+    async def _visit(self, name: TopicName, record: TopicRecord) -> None:
+        self._visited[name.full] = (record.oldest_ledger, self._clock.wall_ms())
+        self._visited.move_to_end(name.full)
+        while len(self._visited) > self._limits.topics:
+            self._visited.popitem(last=False)
+        self.visits += 1
+        await (self._finish_deletion if record.deleting else self._open_topic)(name.full)
+        await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
+
+
+def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
+    """Return the times at which maintenance may be able to free space in an unloaded topic.
+
+    The times are in ms since the epoch. They follow from the policies for retention,
+    TTL and backlog quota. Data that was deletable for any other reason was deleted before the topic
+    was unloaded.
+    """
+    dues_ms: list[int] = []
+    if not record.ledgers:
+        return dues_ms
+    oldest = record.ledgers[0]
+    since_ms = oldest.last_append_ms or oldest.closed_ms
+    if policies.retention_ms != math.inf:
+        dues_ms.append(since_ms + int(policies.retention_ms))
+    if policies.retention_bytes != UNLIMITED and (
+        sum(one.size_bytes for one in record.ledgers[1:]) >= policies.retention_bytes
+    ):
+        dues_ms.append(since_ms)
+    if policies.message_ttl_ms:
+        dues_ms.append(since_ms + policies.message_ttl_ms)
+    if policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST:
+        if policies.backlog_quota_age_ms != UNLIMITED:
+            dues_ms.append(since_ms + policies.backlog_quota_age_ms)
+        if policies.backlog_quota_bytes != UNLIMITED:
+            dues_ms.append(since_ms)
+    return dues_ms
+
+
+def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: int) -> Iterator[int]:
+    """Yield when compaction or the expiry of compacted messages is due. An unknown age is due."""
+    run, known = record.compaction.run, record.unloaded or UnloadedState(0)
+    last_compacted = (NO_LEDGER_ID, -1) if run is None else run.last_entry
+    uncompacted = [
+        one for one in record.ledgers if (one.ledger_id, one.entries - 1) > last_compacted
+    ]
+    if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+        yield uncompacted[-1].closed_ms
+        yield uncompacted[-1].closed_ms + policies.compaction_min_lag_ms
+    if policies.compaction_max_lag_ms:
+        lag_ms = max(policies.compaction_max_lag_ms, policies.compaction_min_lag_ms)
+        if uncompacted:
+            oldest_ms = known.oldest_uncompacted_ms
+            yield oldest_ms + lag_ms if oldest_ms else now_ms
+        if run is not None and record.compaction.erased_below < run.horizon:
+            yield run.compacted_ms
+    if run is not None and policies.expires_compacted:
+        if UNLIMITED < policies.retention_bytes < run.size_bytes:
+            yield run.compacted_ms
+        if (age_ms := expiry_ms(policies)) != math.inf:
+            oldest_ms = known.oldest_compacted_ms
+            yield oldest_ms + int(age_ms) if oldest_ms else now_ms

@@ -1,0 +1,396 @@
+"""Runs the consumer groups of one internal topic, and stores their state in its state ledger."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from random import Random
+from typing import Any, Final, Protocol, TypeVar
+
+from broker.api.internal_topics import GROUP_TOPICS
+from broker.features.groups.api import (
+    CONSUMER,
+    JOINING,
+    NO_OFFSET,
+    AssignedDescription,
+    Beat,
+    Caller,
+    Commit,
+    GroupDescription,
+    GroupError,
+    GroupState,
+    Heartbeat,
+    Join,
+    Joined,
+    Problem,
+    Synced,
+    Wanted,
+)
+from broker.features.groups.assigned_group import AssignedGroup
+from broker.features.groups.group import Group
+from broker.features.groups.store import GroupStore, committed
+from broker.settings import GroupLimits
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone, done
+from broker.topic.state.offset_records import (
+    GroupDeleted,
+    GroupRecord,
+    GroupStored,
+    MemberRemoved,
+    MemberStored,
+)
+from broker.topic.state.state_records import StateRecord
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+
+MAX_NAME_BYTES: Final = 1_024
+MAX_METADATA_BYTES: Final = 4_096
+EXPIRY_INTERVAL_S: Final = 600.0
+"""How often unused groups are looked for. One without commits is kept at least this long."""
+
+AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
+
+
+def topic_of(group: str) -> str:
+    """Return the name of the internal topic that stores a group."""
+    return GROUP_TOPICS[zlib.crc32(group.encode()) % len(GROUP_TOPICS)]
+
+
+class CoordinatorHost(Protocol):
+    """The members of `Topic` that `Coordinator` uses."""
+
+    log: TopicLog
+
+    def refuse_if_closing(self) -> None: ...
+
+    def touch(self) -> None: ...
+
+    async def write_checkpoint(self) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class GroupContext:
+    """What the coordinators of one broker share."""
+
+    limits: GroupLimits
+    clock: Clock
+    random: Random
+    on_commit: Callable[[], None]
+    """Called when there are commits to mirror."""
+
+
+class Coordinator:
+    """The groups of one topic. Methods raise GroupError, or NotOwner once the topic is closing."""
+
+    def __init__(
+        self,
+        host: CoordinatorHost,
+        store: GroupStore,
+        write: Callable[[StateRecord, OnDone], None],
+        context: GroupContext,
+    ) -> None:
+        self._host = host
+        self._store = store
+        self._write_record = write
+        self._context = context
+        self._clock = context.clock
+        self._groups: dict[str, Group | AssignedGroup] = {}
+        """The groups that have members."""
+        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._waiting: dict[asyncio.Future[Any], None] = {}
+        self._next_expiry_s = 0.0
+        self._unconfirmed_records = 0
+        self._is_closed = False
+        for name in sorted({*store.groups, *store.members}):
+            with self._changing(name, self._group(name)):
+                pass  # starts the sessions of the stored members anew
+        if store.unmirrored:
+            context.on_commit()
+
+    @property
+    def in_use(self) -> bool:
+        return bool(self._groups or self._store.unmirrored)
+
+    # --- classic groups
+
+    async def join(self, name: str, request: Join) -> Joined:
+        self._check_request(name, creates=True)
+        new_id = self._new_id(request.member.client_id)
+        with self._response() as (future, respond):
+            with self._changing(name, self._classic(name, Problem.INCONSISTENT_PROTOCOL)) as group:
+                group.join(request, new_id, respond, self._clock.monotonic_s())
+            result: Joined = await future
+            return result
+
+    async def sync(self, name: str, caller: Caller, assignments: Mapping[str, bytes]) -> Synced:
+        self._check_request(name)
+        with self._response() as (future, respond):
+            with self._changing(name, self._classic(name)) as group:
+                group.sync(caller, assignments, respond, self._clock.monotonic_s())
+            result: Synced = await future
+            return result
+
+    def heartbeat(self, name: str, caller: Caller) -> None:
+        self._check_request(name)
+        self._classic(name).heartbeat(caller, self._clock.monotonic_s())
+
+    def leave(self, name: str, caller: Caller) -> None:
+        self._check_request(name)
+        with self._changing(name, self._group(name)) as group:
+            group.leave(caller, self._clock.monotonic_s())
+
+    def _classic(self, name: str, problem: Problem = Problem.UNKNOWN_MEMBER) -> Group:
+        if isinstance(group := self._group(name), AssignedGroup):
+            raise GroupError(problem)
+        return group
+
+    # --- groups whose partitions the coordinator assigns
+
+    def wanted_by(self, name: str, member_id: str) -> Wanted:
+        """Return what a member has subscribed to so far."""
+        member = self._store.members.get(name, {}).get(member_id)
+        return Wanted() if member is None else member.wanted
+
+    async def beat(self, name: str, request: Heartbeat) -> Beat:
+        """Handle a heartbeat, and return once its result is durable (K7)."""
+        self._check_request(name, creates=True)
+        if isinstance(found := self._group(name), Group):
+            if not found.is_unused:
+                raise GroupError(Problem.OTHER_KIND)
+            found = self._assigned(name)
+        if not request.member_id and request.epoch == JOINING:
+            request = request._replace(member_id=self._new_id(request.client_id))
+        with self._changing(name, found) as group:
+            beat = group.heartbeat(request, self._clock.monotonic_s())
+        if self._unconfirmed_records:
+            await self._host.write_checkpoint()
+        return beat
+
+    def _assigned(self, name: str) -> AssignedGroup:
+        members, now_s = self._store.members.get(name, {}).values(), self._clock.monotonic_s()
+        return AssignedGroup(name, members, self._context.limits, self._store_member, now_s)
+
+    def _store_member(self, record: MemberStored | MemberRemoved) -> None:
+        def written(_error: MagnetarError | None) -> None:
+            self._unconfirmed_records -= 1
+
+        self._unconfirmed_records += 1
+        self._write([record], written)
+        if record.group not in self._store.members:  # the retention of its offsets begins
+            self._write([GroupStored(record.group, CONSUMER, time_ms=self._clock.wall_ms())])
+
+    # --- both kinds
+
+    def _new_id(self, client_id: str) -> str:
+        return f"{client_id[:200]}-{self._context.random.getrandbits(128):032x}"
+
+    def _check_request(self, name: str, *, creates: bool = False) -> None:
+        self._host.refuse_if_closing()
+        self._host.touch()
+        if not 0 < len(name.encode()) <= MAX_NAME_BYTES:
+            raise GroupError(Problem.INVALID_NAME)
+        if creates and not self._exists(name):
+            most = max(len(self._groups), len(self._store.groups), len(self._store.commits))
+            if most >= self._context.limits.max_groups:
+                raise GroupError(Problem.TOO_LARGE)
+
+    def _exists(self, name: str) -> bool:
+        return name in self._groups or name in self._store.groups or name in self._store.commits
+
+    def _group(self, name: str) -> Group | AssignedGroup:
+        """Return a group. One without members counts as classic."""
+        if (found := self._groups.get(name)) is not None:
+            return found
+        if name in self._store.members:
+            return self._assigned(name)
+        stored = self._store.groups.get(name) or GroupStored(name)
+        return Group(stored, self._context.limits, self._store_group, self._clock.monotonic_s())
+
+    @contextmanager
+    def _changing(self, name: str, group: AnyGroup) -> Iterator[AnyGroup]:
+        """Yield a group, and afterwards set its timer."""
+        self._groups[name] = group
+        try:
+            yield group
+        finally:
+            if (timer := self._timers.pop(name, None)) is not None:
+                timer.cancel()
+            if group.is_unused:
+                del self._groups[name]
+            elif (deadline_s := group.deadline_s) < math.inf:
+                wait_s = max(deadline_s - self._clock.monotonic_s(), 0.001)
+                loop = asyncio.get_running_loop()
+                self._timers[name] = loop.call_later(wait_s, self._advance, name)
+
+    def _advance(self, name: str) -> None:
+        with self._changing(name, self._group(name)) as group:
+            group.advance(self._clock.monotonic_s())
+
+    @contextmanager
+    def _response(self) -> Iterator[tuple[asyncio.Future[Any], Callable[[object], None]]]:
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._waiting[future] = None
+        try:
+            yield future, partial(_resolve, future)
+        finally:
+            del self._waiting[future]
+
+    def _store_group(self, record: GroupStored, on_stored: Callable[[float], None]) -> None:
+        def written(error: MagnetarError | None) -> None:
+            if error is None and not self._is_closed and record.group in self._groups:
+                with self._changing(record.group, self._group(record.group)):
+                    on_stored(self._clock.monotonic_s())
+
+        self._write([replace(record, time_ms=self._clock.wall_ms())], written)
+
+    def _write(self, records: Sequence[GroupRecord], on_done: OnDone = lambda _error: None) -> None:
+        for record in records:  # all at once, because a snapshot replaces the earlier records
+            self._store.apply(record)
+            self._write_record(record, on_done if record is records[-1] else lambda _error: None)
+
+    # --- offsets
+
+    async def commit(self, name: str, caller: Caller, commits: Sequence[Commit]) -> None:
+        """Store offsets, and return once they are durable (K5)."""
+        self._check_request(name, creates=True)
+        self._group(name).check_commit(caller, self._clock.monotonic_s())
+        self._check_count(name, commits)
+        if commits:
+            await done(partial(self._write, self._committed(name, commits)))
+
+    def _check_count(self, name: str, commits: Sequence[Commit]) -> None:
+        known = self._store.commits.get(name, {})
+        new = sum(one.partition not in known for one in commits)
+        if new and self._store.count + new > self._context.limits.max_offsets:
+            raise GroupError(Problem.TOO_LARGE)
+
+    def check_pending(self, name: str, caller: Caller, commits: Sequence[Commit]) -> list[Commit]:
+        """Check a transaction's commits, and return them with their time.
+
+        A caller without a member id is fenced only by its transactional id.
+        """
+        self._check_request(name, creates=True)
+        try:
+            if caller != Caller():
+                self._group(name).check_commit(caller, self._clock.monotonic_s())
+        except GroupError as error:
+            if error.problem is not Problem.REBALANCING:
+                raise
+        self._check_count(name, commits)
+        time_ms = max(self._clock.wall_ms(), self._store.time_ms)
+        return [one._replace(time_ms=time_ms) for one in commits]
+
+    def pending_partitions(self, group: str) -> set[str]:
+        """Return the partitions for which an open transaction commits an offset of this group."""
+        return {
+            commit.partition
+            for transaction in self._host.log.transactions.open.values()
+            for record in transaction.offsets
+            if record.group == group
+            for commit in record.commits
+        }
+
+    def apply_pending(self, name: str, commits: Iterable[Commit]) -> None:
+        """Write the commits of a committed transaction, unless the group has moved on since."""
+        known, latest = self._store.commits.get(name, {}), []
+        for one in commits:
+            stored = known.get(one.partition, one)
+            if stored.time_ms <= one.time_ms or stored.offset < one.offset:
+                latest.append(one._replace(time_ms=max(one.time_ms, stored.time_ms)))
+        self._context.on_commit()
+        self._write([*committed(name, latest)])
+
+    def _committed(self, name: str, commits: Iterable[Commit]) -> list[GroupRecord]:
+        time_ms = max(self._clock.wall_ms(), self._store.time_ms)
+        self._context.on_commit()
+        return [*committed(name, [one._replace(time_ms=time_ms) for one in commits])]
+
+    async def offsets(self, name: str) -> dict[str, Commit]:
+        """Return a group's commits by partition, once they are known to be the latest (K5)."""
+        self._check_request(name)
+        found = dict(self._store.commits.get(name, {}))
+        await self._host.write_checkpoint()  # fails if the topic has another owner
+        return found
+
+    async def delete_offsets(self, name: str, partitions: Sequence[str]) -> None:
+        self._check_request(name)
+        if not self.pending_partitions(name).isdisjoint(partitions):
+            raise GroupError(Problem.NOT_EMPTY)
+        if records := self._deletions(name, partitions):
+            await done(partial(self._write, records))
+
+    def _deletions(self, name: str, partitions: Iterable[str]) -> list[GroupRecord]:
+        known = self._store.commits.get(name, {})
+        return self._committed(
+            name, [known[one]._replace(offset=NO_OFFSET) for one in partitions if one in known]
+        )
+
+    async def unmirrored(self) -> list[tuple[str, Commit]]:
+        """Return the durable commits of which the partitions may lack a copy, with their groups."""
+        found = [(group, one) for (group, _), one in self._store.unmirrored.items()]
+        if found:
+            await self._host.write_checkpoint()
+        return found
+
+    def mirrored(self, commits: Sequence[tuple[str, Commit]]) -> None:
+        """Note that the partitions have copies of these results of `unmirrored`."""
+        self._host.refuse_if_closing()
+        for group, one in commits:
+            if self._store.unmirrored.get((group, one.partition)) is one:
+                del self._store.unmirrored[group, one.partition]
+        if commits:
+            self._write([self._store.mirrored])
+
+    # --- administration
+
+    def describe(self, name: str) -> GroupDescription | AssignedDescription:
+        self._check_request(name)
+        if not self._exists(name):
+            raise GroupError(Problem.NOT_FOUND)
+        return self._group(name).describe()
+
+    def describe_all(self) -> list[GroupDescription | AssignedDescription]:
+        return [self.describe(name) for name in sorted(self._store.names | {*self._groups})]
+
+    async def delete(self, name: str) -> None:
+        """Durably delete an empty group with its offsets."""
+        if self.describe(name).state is not GroupState.EMPTY or self.pending_partitions(name):
+            raise GroupError(Problem.NOT_EMPTY)
+        await done(partial(self._delete, name))
+
+    def _delete(self, name: str, on_done: OnDone = lambda _error: None) -> None:
+        deletions = self._deletions(name, self._store.commits.get(name, ()))
+        self._write([*deletions, GroupDeleted(name)], on_done)
+
+    def maintain(self) -> None:
+        """Delete the groups that have had no member and no commit for the retention time."""
+        if self._clock.monotonic_s() < self._next_expiry_s:
+            return
+        self._next_expiry_s = self._clock.monotonic_s() + EXPIRY_INTERVAL_S
+        for name in sorted(self._store.names - {*self._groups}):
+            commits, stored = self._store.commits.get(name, {}), self._store.groups.get(name)
+            used_ms = max([stored.time_ms if stored else 0, *(x.time_ms for x in commits.values())])
+            kept_ms = self._context.limits.retention_ms if commits else EXPIRY_INTERVAL_S * 1000
+            if used_ms + kept_ms <= self._clock.wall_ms() and not self.pending_partitions(name):
+                self._delete(name)
+
+    def close(self, error: MagnetarError) -> None:
+        self._is_closed = True
+        for timer in self._timers.values():
+            timer.cancel()
+        for future in self._waiting:
+            _resolve(future, error)
+
+
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
+    if future.done():
+        return  # its client has disconnected
+    if isinstance(result, Exception):
+        future.set_exception(result)
+    else:
+        future.set_result(result)

@@ -1,0 +1,144 @@
+"""Copies committed offsets from this broker's coordinators to the leaders of their partitions.
+
+A partition uses its copies to report the backlog of groups, and to keep their messages if it has no
+retention (K6). Clients get offsets from the coordinator.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from broker.access.context import acting_as
+from broker.api.requests import SYSTEM
+from broker.cluster.leaders import Leaders
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.features.groups.api import Commit, MirroredOffset
+from broker.features.groups.coordinator import Coordinator
+from broker.features.groups.offsets_topic import OffsetsTopic
+from broker.service.context import SendOffsets
+from magnetar.concurrency.together import all_done
+from magnetar.errors import MagnetarError, TopicNotFound
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
+
+INTERVAL_S: Final = 1.0
+TIMEOUT_S: Final = 5.0
+OFFSETS_PER_CALL: Final = 200
+
+Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
+GroupCommit = tuple[str, Commit]
+
+_log = logging.getLogger(__name__)
+
+
+class OffsetMirror:
+    def __init__(
+        self,
+        leaders: Leaders,
+        registry: TopicRegistry,
+        send: SendOffsets,
+        offsets_topic: OffsetsTopic,
+        clock: Clock,
+        broker_id: str,
+    ) -> None:
+        self._leaders = leaders
+        self._registry = registry
+        self._send = send
+        self._offsets_topic = offsets_topic
+        self._clock = clock
+        self._broker_id = broker_id
+        self._due = asyncio.Event()
+
+    def wake(self) -> None:
+        self._due.set()
+
+    async def run(self) -> None:
+        while True:
+            await self._due.wait()
+            await self._clock.sleep(INTERVAL_S)
+            self._due.clear()
+            with acting_as(SYSTEM):
+                await all_done(
+                    self._mirror(TopicName.parse(topic.name), topic.coordinator)
+                    for topic in self._registry.all()
+                    if topic.coordinator is not None
+                )
+
+    async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
+        try:
+            if not (commits := await coordinator.unmirrored()):
+                return
+            copied = await self._copy(topic, commits)
+            async with asyncio.timeout(2 * TIMEOUT_S):
+                await self._offsets_topic.publish(topic, copied)
+            coordinator.mirrored(copied)
+            if len(copied) < len(commits):
+                self.wake()
+        except (MagnetarError, TimeoutError) as error:
+            _log.info("%s: copying committed offsets was postponed: %r", topic, error)
+            self.wake()
+
+    async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
+        """Return the commits that were copied."""
+        by_leader: dict[BrokerRegistration, list[GroupCommit]] = {}
+        for group, one in commits:
+            if leader := await self._leaders.leader_of(_sibling(topic, one.partition)):
+                by_leader.setdefault(leader, []).append((group, one))
+        copied: list[GroupCommit] = []
+
+        async def copy_to(leader: BrokerRegistration, own: list[GroupCommit]) -> None:
+            is_here = leader.broker_id == self._broker_id
+            receive: Receive = self.receive if is_here else partial(self._send, leader)
+            try:
+                for start in range(0, len(own), OFFSETS_PER_CALL):
+                    some = own[start : start + OFFSETS_PER_CALL]
+                    async with asyncio.timeout(2 * TIMEOUT_S):
+                        done = await receive([_mirrored(topic, *one) for one in some])
+                    copied.extend(some[index] for index in done)
+            except (MagnetarError, TimeoutError) as error:
+                _log.info("%s got no copies of committed offsets: %r", leader.broker_id, error)
+
+        await all_done(copy_to(*pair) for pair in by_leader.items())
+        return copied
+
+    async def receive(self, offsets: Sequence[MirroredOffset]) -> Sequence[int]:
+        """Store copies in this broker's partitions, and return the indexes of those done."""
+        stored: list[int] = []
+
+        async def store(index: int, offset: MirroredOffset) -> None:
+            with suppress(MagnetarError):
+                await self._store(offset)
+                stored.append(index)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                await all_done(store(*pair) for pair in enumerate(offsets))
+        return stored
+
+    async def _store(self, offset: MirroredOffset) -> None:
+        name = TopicName.parse(offset.topic)
+        with suppress(TopicNotFound):
+            topic = await self._leaders.open(name)
+            whole = await self._leaders.describe(name.base)
+            if offset.topic_created_ms in (whole.created_ms, topic.log.managed.record.created_ms):
+                await topic.open_fetcher().position_group(offset)
+
+
+def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
+    return MirroredOffset(
+        _sibling(topic, commit.partition).full,
+        commit.topic_created_ms,
+        group,
+        commit.offset,
+        commit.time_ms,
+    )
+
+
+def _sibling(topic: TopicName, local: str) -> TopicName:
+    return TopicName(True, topic.tenant, topic.namespace, local)

@@ -1,0 +1,128 @@
+"""The requests of clients that find leaders, read by offset and form consumer groups."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from broker.access.control import AccessControl
+from broker.access.rules import CONSUME, LOOKUP, Resource
+from broker.api.internal_topics import GROUP_TOPICS, is_offsets_topic
+from broker.api.requests import NotServing, Principal, TopicDescription
+from broker.cluster.catalog.topic_pattern import TopicPattern
+from broker.features.groups.api import AssignedDescription, GroupDescription
+from broker.features.groups.coordinator import Coordinator, topic_of
+from broker.service.parts import BrokerParts
+from broker.topic.fetching.fetcher import Fetcher
+from magnetar.errors import TopicNotFound
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
+from metadata.levels import KAFKA_DATA
+
+
+class OffsetRequests:
+    """Authorizes these requests. They create no topic, and raise the same errors as `Broker`.
+
+    A `namespace` is a `Resource` with a tenant and a namespace. A group needs the permission to
+    consume in its whole namespace, with the group's name as the subscription.
+    """
+
+    def __init__(self, parts: BrokerParts, access: AccessControl) -> None:
+        self._parts = parts
+        self._leaders = parts.leaders
+        self._access = access
+
+    def check_serving(self) -> None:
+        """Raise NotServing unless this broker has joined, and all can read what is stored here."""
+        self._parts.membership.check_serving()
+        if self._parts.site.level() < KAFKA_DATA:
+            raise NotServing(
+                "cannot serve Kafka's clients yet: a broker runs an older release; wait until ten"
+                " minutes after all brokers were upgraded"
+            )
+
+    async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
+        self.check_serving()
+        await self._access.check(principal, operation, resource)
+        await self._parts.internal_topics.check(operation, resource)
+
+    # --- topics
+
+    async def list_topics(
+        self, principal: Principal, namespace: Resource, pattern: str = ""
+    ) -> list[TopicName]:
+        """Return the persistent topics of a namespace that the caller may look up.
+
+        `pattern` must match the names within the namespace. An invalid one raises InvalidArgument.
+        The only internal topic in the result is `__consumer_offsets`, and no pattern matches it.
+        """
+        await self._authorize(principal, "cluster.get", Resource())
+        wanted = TopicPattern(pattern) if pattern else None
+        found = await self._parts.catalog.partitions_by_topic(namespace.tenant, namespace.namespace)
+        internal = await self._parts.internal_topics.among(found)
+        names = [*map(TopicName.parse, sorted(found))]
+        if wanted is None:
+            names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
+        else:
+            names = [one for one in names if one.full not in internal and wanted.matches(one.local)]
+        return [
+            one for one in names if await self._access.allows(principal, LOOKUP, Resource.of(one))
+        ]
+
+    async def describe(self, principal: Principal, name: TopicName) -> TopicDescription:
+        await self._authorize(principal, LOOKUP, Resource.of(name))
+        return await self._leaders.describe(name)
+
+    async def leader_of(self, topic: TopicDescription, index: int) -> BrokerRegistration | None:
+        """Return the leader of a partition of a topic that `describe` has returned."""
+        return await self._leaders.leader_of(topic.partition(index))
+
+    async def creation_times(self, topic: TopicDescription, index: int) -> tuple[int, ...]:
+        """Return the valid values of `Commit.topic_created_ms`. A new commit gets the first."""
+        return await self._leaders.creation_times(topic, index)
+
+    async def fetcher(self, principal: Principal, operation: str, name: TopicName) -> Fetcher:
+        """Load a partition here. A caller that keeps the result must authorize each later use."""
+        await self._authorize(principal, operation, Resource.of(name))
+        return (await self._leaders.open(name)).open_fetcher()
+
+    # --- consumer groups
+
+    async def find_coordinator(
+        self, principal: Principal, namespace: Resource, group: str
+    ) -> BrokerRegistration | None:
+        await self._authorize(principal, CONSUME, _group_resource(namespace, group))
+        name = await self._leaders.coordinator_topic(_topic(namespace, topic_of(group)))
+        return await self._leaders.leader_of(name)
+
+    async def coordinator(
+        self, principal: Principal, namespace: Resource, group: str
+    ) -> Coordinator:
+        """Return a group's coordinator, for one request that concerns only that group."""
+        await self._authorize(principal, CONSUME, _group_resource(namespace, group))
+        topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
+        return topic.open_coordinator()
+
+    async def list_groups(
+        self, principal: Principal, namespace: Resource
+    ) -> list[GroupDescription | AssignedDescription]:
+        """Return the groups that this broker coordinates and that the caller may use."""
+        await self._authorize(principal, "cluster.get", Resource())
+        found: list[GroupDescription | AssignedDescription] = []
+        for local in GROUP_TOPICS:
+            with suppress(TopicNotFound):
+                name = await self._leaders.coordinator_topic(_topic(namespace, local))
+                if await self._leaders.is_here(name):
+                    found += (await self._leaders.open(name)).open_coordinator().describe_all()
+        return [
+            one
+            for one in found
+            if await self._access.allows(principal, CONSUME, _group_resource(namespace, one.group))
+        ]
+
+
+def _topic(namespace: Resource, local: str) -> TopicName:
+    return TopicName(True, namespace.tenant, namespace.namespace, local)
+
+
+def _group_resource(namespace: Resource, group: str) -> Resource:
+    return Resource(namespace.tenant, namespace.namespace, subscription=group)

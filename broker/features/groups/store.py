@@ -1,0 +1,103 @@
+"""The groups and committed offsets that the topic of a coordinator stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit
+from broker.topic.state.offset_records import (
+    GroupDeleted,
+    GroupRecord,
+    GroupStored,
+    MemberRemoved,
+    MemberStored,
+    OffsetsCommitted,
+    OffsetsMirrored,
+)
+
+COMMITS_PER_RECORD: Final = 200
+
+
+class GroupStore:
+    """The result of all records that were written so far, including those not yet durable."""
+
+    __slots__ = ("commits", "count", "groups", "members", "time_ms", "unmirrored")
+
+    def __init__(self) -> None:
+        self.groups: dict[str, GroupStored] = {}
+        self.members: dict[str, dict[str, AssignedMember]] = {}
+        """The members of the groups whose partitions the coordinator assigns."""
+        self.commits: dict[str, dict[str, Commit]] = {}
+        """The commits by group and partition."""
+        self.count = 0
+        """The number of commits."""
+        self.unmirrored: dict[tuple[str, str], Commit] = {}
+        """The commits and deletions of which the partitions may have no copy yet."""
+        self.time_ms = 0
+        """The earliest time that the next commit may have."""
+
+    @property
+    def names(self) -> set[str]:
+        return {*self.groups, *self.members, *self.commits}
+
+    @property
+    def mirrored(self) -> OffsetsMirrored:
+        """The record that says how far the commits are mirrored."""
+        times_ms = (one.time_ms for one in self.unmirrored.values())
+        return OffsetsMirrored(min(times_ms, default=self.time_ms + 1))
+
+    def apply(self, record: GroupRecord) -> None:
+        match record:
+            case GroupStored():
+                self.groups[record.group] = record
+            case GroupDeleted():
+                self.groups.pop(record.group, None)
+            case MemberStored():
+                self.members.setdefault(record.group, {})[record.member.member_id] = record.member
+            case MemberRemoved():
+                self.members.get(record.group, {}).pop(record.member_id, None)
+                if not self.members.get(record.group, True):
+                    del self.members[record.group]
+            case OffsetsCommitted():
+                self._commit(record.group, record.commits)
+            case OffsetsMirrored():
+                self.time_ms = max(self.time_ms, record.time_ms)
+                self.unmirrored = {
+                    key: one
+                    for key, one in self.unmirrored.items()
+                    if one.time_ms >= record.time_ms
+                }
+
+    def _commit(self, group: str, commits: Sequence[Commit]) -> None:
+        known = self.commits.setdefault(group, {})
+        self.count -= len(known)
+        for one in commits:
+            before, key = known.get(one.partition), (group, one.partition)
+            if before is None or before[:3] != one[:3] or key in self.unmirrored:
+                self.unmirrored[key] = one
+            known[one.partition] = one
+            self.time_ms = max(self.time_ms, one.time_ms)
+            if one.offset == NO_OFFSET:
+                del known[one.partition]
+        self.count += len(known)
+        if not known:
+            del self.commits[group]
+
+    def snapshot(self) -> Iterator[GroupRecord]:
+        yield from self.groups.values()
+        for group, members in self.members.items():
+            yield from (MemberStored(group, one) for one in members.values())
+        for group, commits in self.commits.items():
+            yield from committed(group, [*commits.values()])
+        for (group, _), one in self.unmirrored.items():
+            if one.offset == NO_OFFSET:
+                yield OffsetsCommitted(group, (one,))
+        if self.time_ms:
+            yield self.mirrored
+
+
+def committed(group: str, commits: Sequence[Commit]) -> Iterator[OffsetsCommitted]:
+    """Split commits into records of a bounded size."""
+    for start in range(0, len(commits), COMMITS_PER_RECORD):
+        yield OffsetsCommitted(group, tuple(commits[start : start + COMMITS_PER_RECORD]))

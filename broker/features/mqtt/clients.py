@@ -1,0 +1,321 @@
+"""The life of each client id: its connections, its publishes, its will and its session's expiry.
+
+A client's requests take effect in their order, and after its earlier publishes were routed (T5).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.events_pb2 import Connect, Event, Message
+from broker.features.mqtt.intake import Intake
+from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.reasons import Reason, Refusal, reason_of
+from broker.features.mqtt.records import Opened, Received
+from broker.features.mqtt.store import MqttStore, Session, retained_size
+from broker.features.mqtt.subscribing import Subscribing
+from broker.topic.on_done import OnDone
+from magnetar.abridge import quoted
+from magnetar.errors import MagnetarError
+from magnetar.mqtt_filters import covers, without_share
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Busy:
+    """A client id with messages that are not routed yet. Credit bounds what waits for them."""
+
+    messages: int = 0
+    repeats: dict[int, list[OnDone]] = field(default_factory=dict)
+    """The packet ids of those with QoS 2, each with the responses to its repeats."""
+    waiting: deque[tuple[Connection, Event]] = field(default_factory=deque)
+
+
+class Clients:
+    """`commit` is called after a timer has changed something. Other callers commit themselves."""
+
+    def __init__(
+        self,
+        store: MqttStore,
+        context: MqttContext,
+        journal: Journal,
+        delivery: Delivery,
+        intake: Intake,
+        commit: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._limits = context.limits
+        self._clock = context.clock
+        self._counters = context.counters
+        self._journal = journal
+        self._delivery = delivery
+        self._intake = intake
+        self._commit = commit
+        self.subscribing = Subscribing(store, context, journal, delivery)
+        self._busy: dict[str, _Busy] = {}
+        self._timers: dict[Session, asyncio.TimerHandle] = {}
+        self._reserved: Counter[str] = Counter()
+        self._reserved_bytes = 0
+
+    @property
+    def has_wills(self) -> bool:
+        return any(one.opened.will for one in self._store.sessions.values())
+
+    def loaded(self) -> None:
+        """The connections to the previous owner have ended with it."""
+        for session in [*self._store.sessions.values()]:
+            if session.share:
+                self.subscribing.end_if_unused(session.share)
+                continue
+            if not session.opened.offline_ms:
+                self._journal.change(session.opened._replace(offline_ms=self._clock.wall_ms()))
+            self._check_deadlines(session)
+
+    def close(self) -> None:
+        for timer in self._timers.values():
+            timer.cancel()
+
+    def handle(self, connection: Connection, event: Event) -> None:
+        kind, session = event.kind, connection.session
+        if session is None and kind != Event.CONNECT:
+            if kind == Event.DISCONNECT and (busy := self._busy.get(connection.client_id)):
+                busy.waiting = deque(one for one in busy.waiting if one[0] is not connection)
+        elif session is not None and kind in (Event.PUBACK, Event.PUBREC, Event.PUBCOMP):
+            self._delivery.acknowledge(connection, session, event)
+        elif session is not None and kind == Event.PUBREL:
+            self._complete(connection, session, event)
+        elif session is not None and kind == Event.CREDIT:
+            connection.unread_bytes -= event.credit_bytes
+            self._delivery.wake(session)
+        elif (busy := self._busy.get(connection.client_id)) and (
+            busy.waiting or kind != Event.PUBLISH
+        ):
+            busy.waiting.append((connection, event))
+        elif session is None:
+            self._connect(connection, event)
+        elif kind == Event.PUBLISH:
+            self._publish(connection, session, event)
+        elif kind == Event.DISCONNECT:
+            self._disconnect(session, event)
+        else:
+            self.subscribing.handle(connection, session, event)
+
+    # --- connections
+
+    def _connect(self, connection: Connection, event: Event) -> None:
+        wanted, store = event.connect, self._store
+        if (refusal := self._refusal(wanted)) is not None:
+            self._journal.send(
+                connection, kind=Event.CONNACK, reason=refusal.reason, problem=str(refusal)
+            )
+            return
+        if (session := store.by_client.get(wanted.client_id)) is not None:
+            if (old := self._delivery.online.get(session)) is not None:
+                problem = "another connection has the same client id"
+                reason = Reason.SESSION_TAKEN_OVER
+                self._journal.send(old, kind=Event.DISCONNECT, reason=reason, problem=problem)
+                self._set_offline(session, session.opened)
+            if wanted.clean_start:
+                self._journal.change(session.opened._replace(expiry_s=0))
+            self._check_deadlines(session)
+            if (busy := self._busy.get(wanted.client_id)) is not None:  # with the will
+                busy.waiting.append((connection, event))
+                return
+            self._cancel_timer(session)
+        session = store.by_client.get(wanted.client_id)
+        expiry_s = min(event.expiry_s, self._limits.max_session_expiry_s)
+        opened = Opened(
+            session.id if session else store.last_session_id + 1,
+            wanted.client_id,
+            wanted.role,
+            expiry_s,
+            event.message.SerializeToString(),
+            wanted.will_delay_s,
+        )
+        self._journal.change(opened)  # for any session, because only the owner can write it
+        self._journal.send(
+            connection, kind=Event.CONNACK, session_present=session is not None, expiry_s=expiry_s
+        )
+        connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
+        self._delivery.attach(connection, store.sessions[opened.session])
+
+    def _refusal(self, wanted: Connect) -> Refusal | None:
+        if (session := self._store.by_client.get(wanted.client_id)) is None:
+            if len(self._store.sessions) < self._limits.max_sessions:
+                return None
+            return Refusal(
+                Reason.QUOTA_EXCEEDED,
+                f"limit of sessions reached ({self._limits.max_sessions:,} per topic; setting"
+                " mqtt.max_sessions); use another topic",
+            )
+        if session.opened.role not in ("", wanted.role) and not wanted.is_administrator:
+            return Refusal(
+                Reason.NOT_AUTHORIZED,
+                f"client id {quoted(wanted.client_id)} belongs to another role; use another id",
+            )
+        is_resumed = session.is_persistent and not wanted.clean_start
+        for one in session.subscriptions if wanted.is_confined and is_resumed else ():
+            if not any(covers(granted, without_share(one)) for granted in wanted.readable):
+                return Refusal(
+                    Reason.NOT_AUTHORIZED,
+                    f"the session subscribes to {quoted(one)}, which its role may not read; grant"
+                    " that, or connect with a clean start",
+                )
+        return None
+
+    def _disconnect(self, session: Session, event: Event) -> None:
+        opened = session.opened
+        if event.reason == Reason.SUCCESS:
+            opened = opened._replace(will=b"")
+        if event.HasField("expiry_s") and session.is_persistent:
+            opened = opened._replace(
+                expiry_s=min(event.expiry_s, self._limits.max_session_expiry_s)
+            )
+        self._set_offline(session, opened)
+        self._check_deadlines(session)
+
+    def _set_offline(self, session: Session, opened: Opened) -> None:
+        self._delivery.detach(session)
+        self._journal.change(opened._replace(offline_ms=self._clock.wall_ms()))
+
+    # --- wills and expiry
+
+    def _cancel_timer(self, session: Session) -> None:
+        if (timer := self._timers.pop(session, None)) is not None:
+            timer.cancel()
+
+    def _check_deadlines(self, session: Session) -> None:
+        """Publish the will of an offline session or end the session, now or when it is time."""
+        self._cancel_timer(session)
+        opened = session.opened
+        wait_s = min(opened.will_delay_s, opened.expiry_s) if opened.will else opened.expiry_s
+        left_ms = opened.offline_ms + 1000 * wait_s - self._clock.wall_ms()
+        if wait_s and left_ms > 0:
+            loop = asyncio.get_running_loop()
+            self._timers[session] = loop.call_later(left_ms / 1000, self._on_timer, session)
+        elif opened.will:
+            will = Message.FromString(opened.will)
+            will.is_will = True
+            if (refusal := self._retain_refusal(will)) is not None:
+                client_id, will.retain = quoted(opened.client_id), False
+                _log.warning("the will of MQTT client %s is not retained: %s", client_id, refusal)
+            self._store_message(session, will, partial(self._will_stored, session))
+        else:
+            self._counters.expired_sessions += session.is_persistent
+            self.subscribing.end(session)
+
+    def _on_timer(self, session: Session) -> None:
+        self._check_deadlines(session)
+        self._commit()
+
+    def _will_stored(self, session: Session, error: MagnetarError | None) -> None:
+        if error is not None:
+            client_id = quoted(session.opened.client_id)
+            _log.warning("the will of MQTT client %s was refused: %s", client_id, error)
+        if session.opened.will:
+            self._journal.change(session.opened._replace(will=b""))
+        self._check_deadlines(session)
+
+    # --- publishing
+
+    def _publish(self, connection: Connection, session: Session, event: Event) -> None:
+        message = event.message
+        respond = partial(self._published, connection, session, event)
+        if message.qos == 2:
+            busy = self._busy.get(connection.client_id)
+            if busy is not None and event.packet_id in busy.repeats:
+                busy.repeats[event.packet_id].append(respond)
+                return
+            if event.packet_id in session.received:
+                respond(None)
+                return
+            message.packet_id = event.packet_id
+        if message.retain and (refusal := self._retain_refusal(message)) is not None:
+            self._counters.refused_messages += 1
+            respond(refusal)
+        else:
+            self._store_message(session, message, respond)
+
+    def _growth_bytes(self, message: Message) -> int:
+        """Return what a message adds to the retained ones, and to those that are being stored."""
+        if not (message.retain and message.payload):
+            return 0
+        topic, old = message.topic, self._store.retained.get(message.topic)
+        used_bytes = self._reserved[topic] + (retained_size(topic, len(old.message)) if old else 0)
+        return max(retained_size(topic, message.ByteSize()) - used_bytes, 0)
+
+    def _reserve(self, topic: str, size_bytes: int) -> None:
+        self._reserved_bytes += size_bytes
+        self._reserved[topic] += size_bytes
+        if not self._reserved[topic]:
+            del self._reserved[topic]
+
+    def _retain_refusal(self, message: Message) -> Refusal | None:
+        added_bytes, limit = self._growth_bytes(message), self._limits.retained_bytes
+        if (
+            not added_bytes
+            or self._store.retained_bytes + self._reserved_bytes + added_bytes <= limit
+        ):
+            return None
+        return Refusal(
+            Reason.QUOTA_EXCEEDED,
+            f"limit of retained messages reached ({limit:,} bytes per topic; setting"
+            " mqtt.retained_bytes); remove some with empty messages",
+        )
+
+    def _store_message(self, session: Session, message: Message, on_done: OnDone) -> None:
+        client_id, message.session = session.opened.client_id, session.id
+        if (busy := self._busy.get(client_id)) is None:
+            busy = self._busy[client_id] = _Busy()
+        busy.messages += 1
+        if message.packet_id:
+            busy.repeats[message.packet_id] = []
+        if added_bytes := self._growth_bytes(message):
+            self._reserve(message.topic, added_bytes)
+
+        def routed(error: MagnetarError | None) -> None:
+            if added_bytes:
+                self._reserve(message.topic, -added_bytes)
+            self._counters.refused_messages += error is not None
+            busy.messages -= 1
+            on_done(error)
+            for respond in busy.repeats.pop(message.packet_id, ()):
+                respond(error)
+            if not busy.messages:
+                del self._busy[client_id]
+                for waiting in busy.waiting:
+                    self.handle(*waiting)
+
+        self._intake.add(message, routed)
+
+    def _published(
+        self, connection: Connection, session: Session, event: Event, error: MagnetarError | None
+    ) -> None:
+        kind = Event.PUBREC if event.message.qos == 2 else Event.PUBACK
+        fields = {"kind": kind, "packet_id": event.packet_id, "credit_bytes": event.credit_bytes}
+        if error is None or (kind == Event.PUBREC and event.packet_id in session.received):
+            self._journal.send_at_once(connection, **fields)
+        else:
+            reason, problem = reason_of(error), str(error)
+            self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
+
+    def _complete(self, connection: Connection, session: Session, event: Event) -> None:
+        packet_id, reason = event.packet_id, Reason.PACKET_ID_NOT_FOUND
+        if packet_id in session.received:
+            reason = Reason.SUCCESS
+            self._journal.change(Received(session.id, packet_id, False), session.is_persistent)
+        self._journal.send(
+            connection,
+            kind=Event.PUBCOMP,
+            packet_id=packet_id,
+            reason=reason,
+            credit_bytes=event.credit_bytes,
+        )

@@ -1,0 +1,56 @@
+"""What MQTT's sessions need from their topic and their broker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import Protocol
+
+from broker.settings import MqttLimits
+from broker.topic.fetching.fetcher import Fetcher
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone
+from broker.topic.publishing.publishing import Publishing
+from broker.topic.state.state_records import StateRecord
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+
+class MqttHost(Protocol):
+    """The members of `Topic` that this package uses."""
+
+    closing: bool
+    log: TopicLog
+    policies: TopicPolicies
+    publishing: Publishing
+    standby: str
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def write_state(self) -> Callable[[StateRecord, OnDone], None]: ...
+
+    def open_fetcher(self) -> Fetcher: ...
+
+    def fail(self, error: MagnetarError) -> None: ...
+
+
+@dataclass(slots=True)
+class MqttCounters:
+    """A broker's counts, for the metrics."""
+
+    expired_messages: int = 0
+    deleted_messages: int = 0
+    expired_sessions: int = 0
+    refused_messages: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class MqttContext:
+    limits: MqttLimits
+    clock: Clock
+    random: Random
+    counters: MqttCounters

@@ -1,0 +1,244 @@
+"""Sends the sessions' queued messages, and handles their acknowledgements."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from itertools import chain, islice
+from typing import Final
+
+from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
+from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent
+from broker.features.mqtt.store import GROUP_PREFIX, MqttStore, Session
+from magnetar.concurrency.waiters import Waiters
+from magnetar.mqtt_filters import SHARE_PREFIX
+
+WINDOW_BYTES: Final = 256 << 10
+"""How much a connection is sent beyond what its socket has taken."""
+CACHE_BYTES: Final = 8 << 20
+CACHED_OVERHEAD_BYTES: Final = 1_000
+LOADED_AT_ONCE: Final = 500
+MAX_PACKET_ID: Final = 0xFFFF
+
+
+class _NotCached(Exception):
+    pass
+
+
+class Delivery:
+    """Call `flush` after any change, and then commit."""
+
+    def __init__(self, store: MqttStore, context: MqttContext, journal: Journal) -> None:
+        self._store = store
+        self._clock = context.clock
+        self._counters = context.counters
+        self._journal = journal
+        self.online: dict[Session, Connection] = {}
+        self._changed: dict[Session, None] = {}
+        self._cache: OrderedDict[int, tuple[Stored | None, int]] = OrderedDict()
+        self._cached_bytes = 0
+        self.needs_log: dict[Session, None] = {}
+        """The sessions whose next message is not cached, or is not queued because they lag."""
+        self.log_needed = Waiters()
+
+    def is_online(self, session: Session) -> bool:
+        if session in self.online:
+            return True
+        members = self._store.members.get(session.share, ())
+        return any(one in self.online for one in members)
+
+    def attach(self, connection: Connection, session: Session) -> None:
+        connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
+        self.online[session] = connection
+        self.wake(session)
+
+    def detach(self, session: Session) -> None:
+        self.online.pop(session).session = None
+
+    def wake(self, session: Session) -> None:
+        self._changed[session] = None
+
+    def queue(self, session: Session, queued: Queued) -> None:
+        self._journal.change(queued, session.keeps(queued))
+        self._changed[session] = None
+
+    # --- the cache
+
+    def cache(self, ordinal: int, stored: Stored | None) -> None:
+        """None means that the log no longer has the message."""
+        size_bytes = CACHED_OVERHEAD_BYTES + (stored.message.ByteSize() if stored else 0)
+        self._cached_bytes += size_bytes - self._cache.pop(ordinal, (None, 0))[1]
+        self._cache[ordinal] = stored, size_bytes
+        while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1:
+            self._cached_bytes -= self._cache.popitem(last=False)[1][1]
+
+    def clear_cache(self) -> None:
+        self._cache.clear()
+        self._cached_bytes = 0
+
+    def missing(self, session: Session) -> list[int]:
+        """Return the ordinals that an online session needs next, and that are not cached."""
+        if (connection := self.online.get(session)) is None:
+            return []
+        resent = filter(None, map(session.in_flight.get, connection.resend))
+        wanted = chain(resent, session.queue, *(one.queue for one in self._groups(session)))
+        return [
+            one.ordinal
+            for one in islice(wanted, LOADED_AT_ONCE)
+            if not one.is_retained_copy and one.ordinal not in self._cache
+        ]
+
+    def _content(self, queued: Queued) -> Stored | None:
+        """Return a message, or None if it is gone. Raises _NotCached."""
+        if queued.is_retained_copy:  # if it was replaced, the session gets the new one anyway
+            retained = self._store.retained_by_ordinal.get(queued.ordinal)
+            stored = retained and Stored(Message.FromString(retained.message), retained.expires_ms)
+        elif queued.ordinal not in self._cache:
+            raise _NotCached
+        else:
+            stored = self._cache[queued.ordinal][0]
+            self._counters.deleted_messages += stored is None
+        return stored
+
+    # --- sending
+
+    def flush(self) -> None:
+        changed, self._changed, groups = self._changed, {}, dict[Session, None]()
+        for session in changed:
+            if (connection := self.online.get(session)) is not None:
+                if self._drain(connection, session) and self._store.members:
+                    groups |= dict.fromkeys(self._groups(session))
+            elif session.share and session.id in self._store.sessions:
+                groups[session] = None
+        for group in groups:
+            self._share_out(group)
+
+    def _groups(self, session: Session) -> list[Session]:
+        shared = (one for one in session.subscriptions if one.startswith(SHARE_PREFIX))
+        return [self._store.by_client[GROUP_PREFIX + one] for one in shared]
+
+    def _needs_log(self, session: Session) -> None:
+        self.needs_log[session] = None
+        self.log_needed.wake()
+
+    def _drain(self, connection: Connection, session: Session) -> bool:
+        """Send what the connection can take. Return whether it could take more."""
+        try:
+            while connection.unread_bytes < WINDOW_BYTES:
+                has_room = (
+                    len(session.in_flight) - len(connection.resend) < connection.max_in_flight
+                )
+                if connection.resend and has_room:
+                    self._resend(connection, session, next(iter(connection.resend)))
+                elif connection.resend:
+                    break
+                elif not session.queue:
+                    if session.lagging_from is not None:
+                        self._needs_log(session)
+                    return has_room
+                elif has_room or not session.queue[0].qos:
+                    self._send_next(connection, session)
+                else:
+                    break
+        except _NotCached:
+            self._needs_log(session)
+        return False
+
+    def _send_next(self, connection: Connection, session: Session) -> None:
+        queued, packet_id = session.queue[0], 0
+        stored = self._content(queued)
+        if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
+            self._counters.expired_messages += 1
+            stored = None
+        if stored is not None and queued.qos:
+            packet_id = session.last_packet_id % MAX_PACKET_ID + 1
+            while packet_id in session.in_flight:
+                packet_id = packet_id % MAX_PACKET_ID + 1
+        self._journal.change(Sent(session.id, packet_id), session.keeps(queued))
+        if stored is not None:
+            self._publish(connection, queued, stored, packet_id)
+
+    def _resend(self, connection: Connection, session: Session, packet_id: int) -> None:
+        queued = session.in_flight[packet_id]
+        stored = queued and self._content(queued)
+        del connection.resend[packet_id]
+        if queued and stored:
+            self._publish(connection, queued, stored, packet_id).is_duplicate = True
+        elif queued and queued.qos == 1:
+            self._journal.change(Acknowledged(session.id, packet_id), session.keeps(queued))
+        else:  # also without a message, because the client may hold the packet id
+            self._release(connection, session, packet_id)
+
+    def _publish(
+        self, connection: Connection, queued: Queued, stored: Stored, packet_id: int
+    ) -> Event:
+        size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
+        connection.unread_bytes += size_bytes
+        event = self._journal.send(
+            connection,
+            kind=Event.PUBLISH,
+            packet_id=packet_id,
+            credit_bytes=size_bytes,
+            message=stored.message,
+            identifiers=queued.identifiers,
+        )
+        message = event.message
+        message.qos, message.retain = queued.qos, queued.retain
+        if stored.expires_ms:
+            message.ttl_ms = max(stored.expires_ms - self._clock.wall_ms(), 1)
+        return event
+
+    def _share_out(self, group: Session) -> None:
+        """Give a shared subscription's messages in turn to the members that can take one now."""
+        members = self._store.members.get(group.share, {})
+        ready = deque(one for one in members if one in self.online)
+        while ready and (group.queue or group.lagging_from is not None):
+            member = ready.popleft()
+            if not self._drain(self.online[member], member):
+                continue
+            if not group.queue:
+                self._needs_log(group)
+                return
+            members[member] = subscribed = members.pop(member)
+            queued, identifier = group.queue[0], subscribed.identifier
+            copy = Queued(
+                member.id,
+                queued.ordinal,
+                min(queued.qos, subscribed.qos),
+                queued.retain and subscribed.keeps_retain,
+                identifier.to_bytes(4) if identifier else b"",
+                group=group.id,
+            )
+            self._journal.change(Sent(group.id), queued.qos > 0)
+            self._journal.change(copy, member.keeps(copy))
+            if self._drain(self.online[member], member):
+                ready.append(member)
+
+    # --- acknowledgements
+
+    def acknowledge(self, connection: Connection, session: Session, event: Event) -> None:
+        """Handle PUBACK, PUBREC or PUBCOMP."""
+        packet_id, is_known = event.packet_id, event.packet_id in session.in_flight
+        if event.kind == Event.PUBREC and event.reason < Reason.UNSPECIFIED_ERROR:
+            if is_known:
+                self._release(connection, session, packet_id)
+            else:
+                reason = Reason.PACKET_ID_NOT_FOUND
+                self._journal.send(
+                    connection, kind=Event.PUBREL, packet_id=packet_id, reason=reason
+                )
+        elif is_known:
+            is_kept = session.keeps(session.in_flight[packet_id])
+            self._journal.change(Acknowledged(session.id, packet_id), is_kept)
+        if event.credit_bytes:
+            self._journal.send(connection, credit_bytes=event.credit_bytes)
+        connection.resend.pop(packet_id, None)
+        self._changed[session] = None
+
+    def _release(self, connection: Connection, session: Session, packet_id: int) -> None:
+        is_kept = session.keeps(session.in_flight[packet_id])
+        self._journal.change(Released(session.id, packet_id), is_kept)
+        self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)

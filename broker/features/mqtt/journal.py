@@ -1,0 +1,87 @@
+"""Writes changes to the state ledger, and holds back the events that depend on them (T3)."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from broker.features.mqtt.context import MqttHost
+from broker.features.mqtt.events_pb2 import Event, Events
+from broker.features.mqtt.records import MqttChange, records_of
+from broker.features.mqtt.store import MqttStore, Session
+from magnetar.errors import MagnetarError
+
+Send = Callable[[Events], None]
+"""Sends events to one broker."""
+_Outgoing = defaultdict[Send, Events]
+
+
+class Connection:
+    """A client's connection at any broker."""
+
+    __slots__ = ("client_id", "id", "max_in_flight", "resend", "send", "session", "unread_bytes")
+
+    def __init__(self, send: Send, number: int, client_id: str) -> None:
+        self.send = send
+        self.id = number
+        self.client_id = client_id
+        self.session: Session | None = None
+        """Set from the acceptance of the connection until its end."""
+        self.max_in_flight = self.unread_bytes = 0
+        self.resend: dict[int, None] = {}
+        """The packet ids in flight that this connection has not been sent yet."""
+
+
+class Journal:
+    """Call `commit` before the next `await`, because a snapshot would repeat a pending change."""
+
+    def __init__(self, host: MqttHost, store: MqttStore) -> None:
+        self._host = host
+        self._store = store
+        self._changes: list[MqttChange] = []
+        self._after_changes = _Outgoing(Events)
+        self._at_once = _Outgoing(Events)
+        self._waiting: deque[list[_Outgoing]] = deque()
+        """The events behind each write. The credit of the connections bounds them."""
+
+    def change(self, change: MqttChange, is_durable: bool = True) -> None:
+        self._store.apply(change)
+        if is_durable:
+            self._changes.append(change)
+
+    def send(self, connection: Connection, **fields: Any) -> Event:
+        """Send an event once the changes up to the next commit are durable."""
+        return self._after_changes[connection.send].events.add(connection=connection.id, **fields)
+
+    def send_at_once(self, connection: Connection, **fields: Any) -> None:
+        """Send an event that depends only on the log."""
+        self._at_once[connection.send].events.add(connection=connection.id, **fields)
+
+    def commit(self, *, always_write: bool = False) -> None:
+        changes, self._changes = self._changes, []
+        outgoing, self._after_changes = self._after_changes, _Outgoing(Events)
+        at_once, self._at_once = self._at_once, _Outgoing(Events)
+        _send(at_once)
+        if changes or always_write:
+            self._waiting.append([outgoing])
+            *first, last = records_of(self._store.routed_ordinal, changes)
+            for record in first:
+                self._host.write_state(record, lambda _error: None)
+            self._host.write_state(last, partial(self._written, last.routed_ordinal))
+        elif not self._waiting:
+            _send(outgoing)
+        elif outgoing:
+            self._waiting[-1].append(outgoing)
+
+    def _written(self, routed_ordinal: int, error: MagnetarError | None) -> None:
+        if error is None:  # otherwise the topic is closing, and the events wait for good
+            self._store.durable_ordinal = routed_ordinal
+            for outgoing in self._waiting.popleft():
+                _send(outgoing)
+
+
+def _send(outgoing: _Outgoing) -> None:
+    for send, events in outgoing.items():
+        send(events)

@@ -1,0 +1,92 @@
+"""An MQTT message in a batch. Its topic is the key, and its user properties are the properties."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from broker.features.mqtt.events_pb2 import Message
+from magnetar.entry import Columns, EntryView, WireProtocol, encode_batch
+from magnetar.entry.headers import TAG_PROPERTY
+from magnetar.mqtt_filters import DEFAULT_TOPIC, is_topic
+
+OVERHEAD_BYTES: Final = 96
+PROPERTY_OVERHEAD_BYTES: Final = 8
+MAX_QOS: Final = 2
+_ENVELOPE: Final = bytes([WireProtocol.MQTT])
+
+
+class Stored(NamedTuple):
+    message: Message
+    expires_ms: int
+    """0 means never."""
+
+
+def size_of(message: Message) -> int:
+    """Return at least the size that a message adds to a batch."""
+    size_bytes = message.ByteSize() + OVERHEAD_BYTES
+    if texts := len(message.user_properties):  # the envelope may repeat them
+        size_bytes += size_bytes - len(message.payload) + PROPERTY_OVERHEAD_BYTES * texts
+    return size_bytes
+
+
+def encode_messages(
+    messages: Sequence[Message], producer_name: str, first_sequence_id: int, now_ms: int
+) -> bytes:
+    properties, envelopes = list[dict[str, str] | None](), []
+    for one in messages:
+        envelope = Message(
+            qos=one.qos,
+            retain=one.retain,
+            properties=one.properties,
+            session=one.session,
+            packet_id=one.packet_id,
+            is_will=one.is_will,
+        )
+        pairs = None
+        if texts := one.user_properties:
+            pairs = dict(zip(texts[::2], texts[1::2], strict=True))
+            if 2 * len(pairs) < len(texts):  # a name is repeated
+                envelope.user_properties.extend(texts)
+        properties.append(pairs)
+        envelopes.append(_ENVELOPE + envelope.SerializeToString())
+    columns = Columns(
+        expires_after_ms=[one.ttl_ms for one in messages],
+        partition_keys=[one.topic for one in messages],
+        properties=properties,
+        envelopes=envelopes,
+    ).without_defaults()
+    payloads = [one.payload for one in messages]
+    return encode_batch(
+        producer_name, first_sequence_id, payloads, publish_time_ms=now_ms, columns=columns
+    )
+
+
+def heading_at(view: EntryView, index: int) -> Message:
+    """Return what routing needs of a stored message of any protocol.
+
+    A message of another protocol has the QoS of each subscription.
+    """
+    envelope = view.envelope(index, WireProtocol.MQTT)
+    try:
+        message = Message(qos=MAX_QOS) if envelope is None else Message.FromString(envelope)
+    except DecodeError:
+        message = Message(qos=MAX_QOS)
+    key = view.partition_key(index)
+    message.topic = key if key is not None and is_topic(key) else DEFAULT_TOPIC
+    return message
+
+
+def with_content(message: Message, view: EntryView, index: int, append_time_ms: int) -> Stored:
+    """Complete the result of `heading_at`."""
+    message.payload = view.payload(index)
+    if not message.user_properties:
+        pairs = view.properties(index)
+        if (tag := view.tag(index)) is not None:
+            pairs[TAG_PROPERTY] = tag
+        message.user_properties.extend(chain.from_iterable(pairs.items()))
+    message.ttl_ms = ttl_ms = view.expires_after_ms(index)
+    return Stored(message, append_time_ms + ttl_ms if ttl_ms else 0)

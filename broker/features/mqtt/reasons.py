@@ -1,0 +1,66 @@
+"""The reason codes of MQTT 5 that a broker uses."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from broker.api.requests import CredentialsEnded
+from magnetar.errors import (
+    BacklogQuotaExceeded,
+    ConnectionFailed,
+    InvalidFrame,
+    MagnetarError,
+    MessageTooLarge,
+    NotOwner,
+    Unauthorized,
+)
+
+
+class Reason(IntEnum):
+    SUCCESS = 0x00
+    DISCONNECT_WITH_WILL = 0x04
+    NO_SUBSCRIPTION_EXISTED = 0x11
+    UNSPECIFIED_ERROR = 0x80
+    MALFORMED_PACKET = 0x81
+    PROTOCOL_ERROR = 0x82
+    UNSUPPORTED_VERSION = 0x84
+    INVALID_CLIENT_ID = 0x85
+    BAD_USER_NAME_OR_PASSWORD = 0x86
+    NOT_AUTHORIZED = 0x87
+    SERVER_UNAVAILABLE = 0x88
+    SERVER_SHUTTING_DOWN = 0x8B
+    BAD_AUTHENTICATION_METHOD = 0x8C
+    KEEP_ALIVE_TIMEOUT = 0x8D
+    SESSION_TAKEN_OVER = 0x8E
+    INVALID_TOPIC_FILTER = 0x8F
+    INVALID_TOPIC_NAME = 0x90
+    PACKET_ID_NOT_FOUND = 0x92
+    INVALID_TOPIC_ALIAS = 0x94
+    PACKET_TOO_LARGE = 0x95
+    QUOTA_EXCEEDED = 0x97
+    MAXIMUM_CONNECT_TIME = 0xA0
+
+
+class Refusal(MagnetarError):
+    """An error with its own reason code."""
+
+    def __init__(self, reason: Reason, text: str) -> None:
+        super().__init__(text)
+        self.reason = reason
+
+
+def reason_of(error: MagnetarError) -> Reason:
+    match error:
+        case Refusal():
+            return error.reason
+        case CredentialsEnded():
+            return Reason.MAXIMUM_CONNECT_TIME
+        case Unauthorized():
+            return Reason.NOT_AUTHORIZED
+        case BacklogQuotaExceeded() | MessageTooLarge():
+            return Reason.QUOTA_EXCEEDED
+        case InvalidFrame():
+            return Reason.MALFORMED_PACKET
+        case ConnectionFailed() | NotOwner():
+            return Reason.SERVER_UNAVAILABLE
+    return Reason.UNSPECIFIED_ERROR

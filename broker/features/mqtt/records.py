@@ -1,0 +1,171 @@
+"""The changes to a topic's MQTT sessions and retained messages, and the records that carry them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
+
+from broker.topic.state.record_fields import Reader, Writer
+from magnetar.errors import CorruptRecord
+
+KIND: Final = 112
+PART_BYTES: Final = 256 << 10
+
+
+class Opened(NamedTuple):
+    """Creates a session, or replaces these of its fields."""
+
+    session: int
+    client_id: str
+    role: str
+    expiry_s: int
+    will: bytes = b""
+    will_delay_s: int = 0
+    offline_ms: int = 0
+    """When its connection ended, or 0 while it has one."""
+
+
+class Ended(NamedTuple):
+    session: int
+
+
+class Subscribed(NamedTuple):
+    session: int
+    filter: str
+    qos: int
+    no_local: bool
+    keeps_retain: bool
+    identifier: int
+    first_ordinal: int
+
+
+class Unsubscribed(NamedTuple):
+    session: int
+    filter: str
+
+
+class Queued(NamedTuple):
+    """A message waits for a session. Its content stays in the log."""
+
+    session: int
+    ordinal: int
+    qos: int
+    retain: bool = False
+    identifiers: bytes = b""
+    """The identifiers of the matching subscriptions, in four bytes each."""
+    is_retained_copy: bool = False
+    """If true, the content is that of the retained message with this ordinal."""
+    group: int = 0
+    """The session of the shared subscription that it was taken from."""
+
+
+class Sent(NamedTuple):
+    """The first message leaves the queue. With a packet id, it is now in flight."""
+
+    session: int
+    packet_id: int = 0
+
+
+class Released(NamedTuple):
+    """The client has a message with QoS 2, which must not be sent again."""
+
+    session: int
+    packet_id: int
+
+
+class Acknowledged(NamedTuple):
+    session: int
+    packet_id: int
+
+
+class Received(NamedTuple):
+    """Whether the log has the client's message with QoS 2 and this packet id."""
+
+    session: int
+    packet_id: int
+    is_stored: bool
+
+
+class Lagging(NamedTuple):
+    """Whether the messages from an ordinal on have yet to be matched for a session."""
+
+    session: int
+    is_lagging: bool
+    ordinal: int = 0
+
+
+class Retained(NamedTuple):
+    """An empty message removes the topic's retained message."""
+
+    topic: str
+    ordinal: int = 0
+    message: bytes = b""
+    expires_ms: int = 0
+
+
+MqttChange = (
+    Opened
+    | Ended
+    | Subscribed
+    | Unsubscribed
+    | Queued
+    | Sent
+    | Released
+    | Acknowledged
+    | Received
+    | Lagging
+    | Retained
+)
+"""The position of each type here is its stored number, so new types go last."""
+
+_TYPES: Final[tuple[Any, ...]] = get_args(MqttChange)
+_NUMBERS: Final = {kind: number for number, kind in enumerate(_TYPES)}
+_BY_TYPE: Final[dict[type, Callable[[Reader], object]]] = {
+    int: Reader.number,
+    bool: lambda data: bool(data.number()),
+    str: Reader.text,
+    bytes: Reader.blob,
+}
+_FIELDS: Final = [[_BY_TYPE[one] for one in get_type_hints(kind).values()] for kind in _TYPES]
+
+
+@dataclass(frozen=True, slots=True)
+class MqttChanged:
+    """A part of a list of changes. They take effect together, with the last part."""
+
+    routed_ordinal: int
+    """The changes include the effects of all messages before this ordinal, and of no others."""
+    is_first: bool
+    is_last: bool
+    data: bytes
+
+
+def records_of(routed_ordinal: int, changes: Iterable[MqttChange]) -> list[MqttChanged]:
+    out = Writer(KIND)
+    for change in changes:
+        out.values(_NUMBERS[type(change)], *change)
+    data = bytes(out.out)
+    return [
+        MqttChanged(
+            routed_ordinal, not at, at + PART_BYTES >= len(data), data[at : at + PART_BYTES]
+        )
+        for at in range(0, len(data), PART_BYTES)
+    ]
+
+
+def changes_in(data: bytes) -> Iterator[MqttChange]:
+    """Decode the joined parts of `records_of`."""
+    reader = Reader(data)
+    while reader.at < len(data):
+        if (number := reader.number()) >= len(_TYPES):
+            raise CorruptRecord(f"unknown change {number} of an MQTT session; upgrade this broker")
+        yield _TYPES[number](*[read(reader) for read in _FIELDS[number]])
+
+
+def write_mqtt_record(record: MqttChanged) -> Writer:
+    return Writer(KIND).values(record.routed_ordinal, record.is_first, record.is_last, record.data)
+
+
+def read_mqtt_record(data: Reader) -> MqttChanged:
+    return MqttChanged(data.number(), bool(data.number()), bool(data.number()), data.blob())

@@ -1,0 +1,113 @@
+"""Authorizes MQTT clients, and gives them the link to their topic. Any broker serves any client."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+
+from broker.access.reauthorization import Session
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
+from broker.api.requests import NotPermitted, Principal
+from broker.features.mqtt.link import MqttLink
+from broker.service.context import BrokerContext
+from broker.service.parts import BrokerParts
+from magnetar.mqtt_filters import covers, is_topic, split_grant_topic
+from magnetar.topic import TopicName
+
+SUBSCRIPTION = "mqtt"
+"""The subscription name that a grant's prefix has to allow."""
+_REMEDY = "see the option --mqtt-filter of `magnetar admin permissions grant`"
+
+
+@dataclass(slots=True)
+class Rights:
+    """What a connection may do. It ends when it loses one of these grants."""
+
+    filters: dict[str, list[str]] = field(default_factory=dict)
+    """For an operation that is not allowed on the whole topic, the filters that allow it."""
+    is_administrator: bool = False
+
+    def allow(self, operation: str, topic_filter: str) -> bool:
+        granted = self.filters.get(operation)
+        return granted is None or any(covers(one, topic_filter) for one in granted)
+
+
+class MqttRequests:
+    def __init__(self, parts: BrokerParts, context: BrokerContext) -> None:
+        self._parts = parts
+        self._access = context.access
+        self._resolver = context.resolver
+
+    async def authorize(
+        self, principal: Principal, topic: TopicName, client_id: str, connection: Session
+    ) -> Rights:
+        """Raises Unauthorized if the caller may neither publish nor subscribe to anything."""
+        self._parts.membership.check_serving()
+        access, whole = self._access, Resource.of(topic, SUBSCRIPTION)
+        rights = Rights(is_administrator=await access.allows(principal, "topics.delete", whole))
+        used: list[tuple[str, Resource]] = []
+        for operation in (PRODUCE, CONSUME):
+            if await access.allows(principal, operation, whole):
+                used.append((operation, whole))
+                continue
+            filters = rights.filters[operation] = []
+            for name in await access.granted_topics(principal, whole):
+                resource = Resource.named(topic=name, subscription=SUBSCRIPTION)
+                granted, template = split_grant_topic(name)
+                found = granted == topic.full and _filled_in(template, principal.role, client_id)
+                if found and await access.allows(principal, operation, resource):
+                    filters.append(found)
+                    used.append((operation, resource))
+        if not used:
+            error = NotPermitted(
+                f"role {principal.role!r} has no grant on {topic.full}, nor on an MQTT filter that"
+                f" fits its name and client id; {_REMEDY}"
+            )
+            access.refusals.add(principal, LOOKUP, whole, str(error), True)
+            raise error
+        for operation, resource in used:
+            self._parts.reauthorizer.add(principal, operation, resource, connection)
+        return rights
+
+    def refusal(
+        self, principal: Principal, operation: str, topic: TopicName, name: str
+    ) -> NotPermitted:
+        """Record that `Rights` do not allow an operation on an MQTT topic, and return the error."""
+        action = operation.removeprefix("topics.")
+        error = NotPermitted(
+            f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}; {_REMEDY}"
+        )
+        self._access.refusals.add(principal, operation, Resource.of(topic), str(error), True)
+        return error
+
+    async def max_message_bytes(self, topic: TopicName) -> int:
+        """Raises TopicNotFound if the namespace does not exist."""
+        return (await self._resolver.resolve(topic)).max_message_size_bytes
+
+    def link(self, topic: TopicName) -> MqttLink:
+        links = self._parts.mqtt_links
+        if topic.full not in links:
+            find_owner, forget = (
+                partial(self._owner_of, topic),
+                partial(links.__delitem__, topic.full),
+            )
+            links[topic.full] = MqttLink(self._parts.links, topic.full, find_owner, forget)
+        return links[topic.full]
+
+    async def _owner_of(self, topic: TopicName, unreachable: str) -> str:
+        """Only a connecting client creates the topic, so that a deleted one stays deleted."""
+        link = self._parts.mqtt_links[topic.full]
+        create = link.is_busy and (await self._resolver.resolve(topic)).auto_create_topics
+        return await self._parts.link_server.owner_of(topic, unreachable, create=create)
+
+
+def _filled_in(template: str, role: str, client_id: str) -> str:
+    """Return "" if a placeholder's value is not a single level, since it could widen the filter."""
+    values = {"{role}": role, "{client}": client_id}
+    if any(name in template and not _is_level(value) for name, value in values.items()):
+        return ""
+    return role.join(one.replace("{client}", client_id) for one in template.split("{role}"))
+
+
+def _is_level(text: str) -> bool:
+    return is_topic(text) and "/" not in text

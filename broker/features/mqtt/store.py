@@ -1,0 +1,207 @@
+"""A topic's MQTT sessions and retained messages: the result of its `MqttChange`s."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from broker.features.mqtt.records import (
+    Acknowledged,
+    Ended,
+    Lagging,
+    MqttChange,
+    MqttChanged,
+    Opened,
+    Queued,
+    Received,
+    Released,
+    Retained,
+    Sent,
+    Subscribed,
+    Unsubscribed,
+    changes_in,
+    records_of,
+)
+from broker.features.mqtt.topic_tree import TopicTree
+from magnetar.mqtt_filters import SHARE_PREFIX
+
+GROUP_PREFIX: Final = "\0"
+"""Begins the client id of a shared subscription's own session. No client can have such an id."""
+RETAINED_OVERHEAD_BYTES: Final = 300
+"""About the memory of one level of a retained message's topic."""
+
+Subscribers = dict["Session", Subscribed]
+
+
+class Session:
+    __slots__ = (
+        "id",
+        "in_flight",
+        "lagging_from",
+        "last_packet_id",
+        "opened",
+        "queue",
+        "received",
+        "subscriptions",
+    )
+
+    def __init__(self, opened: Opened) -> None:
+        self.id = opened.session
+        self.opened = opened
+        self.subscriptions: dict[str, Subscribed] = {}
+        self.queue: deque[Queued] = deque()
+        self.in_flight: dict[int, Queued | None] = {}
+        """The sent messages by packet id. A released one is None."""
+        self.received: set[int] = set()
+        self.lagging_from: int | None = None
+        self.last_packet_id = 0
+
+    @property
+    def is_persistent(self) -> bool:
+        return self.opened.expiry_s > 0
+
+    @property
+    def share(self) -> str:
+        """The filter of the shared subscription that this is, or "" for a client's session."""
+        client_id = self.opened.client_id
+        return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
+
+    @property
+    def floor(self) -> int | None:
+        """The first ordinal that this session needs, if any."""
+        pending = chain(filter(None, self.in_flight.values()), self.queue)
+        ordinals = [one.ordinal for one in pending if not one.is_retained_copy]
+        if self.lagging_from is not None:
+            ordinals.append(self.lagging_from)
+        return min(ordinals, default=None)
+
+    def keeps(self, queued: Queued | None) -> bool:
+        """Return whether the next owner must know a message, if only to give it to its group."""
+        if queued is None:
+            return self.is_persistent
+        return queued.qos > 0 and (self.is_persistent or queued.group > 0)
+
+    def snapshot(self) -> Iterator[MqttChange]:
+        yield self.opened
+        for packet_id, queued in self.in_flight.items():
+            if self.keeps(queued):
+                yield from (
+                    (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
+                )
+        yield from filter(self.keeps, self.queue)
+        if not self.is_persistent:
+            return
+        yield from self.subscriptions.values()
+        yield from (Received(self.id, one, True) for one in sorted(self.received))
+        if self.lagging_from is not None:
+            yield Lagging(self.id, True, self.lagging_from)
+
+
+def retained_size(topic: str, message_bytes: int) -> int:
+    return message_bytes + 2 * len(topic) + RETAINED_OVERHEAD_BYTES * (topic.count("/") + 1)
+
+
+class MqttStore:
+    """It also holds the messages that are never written; see `Session.keeps`."""
+
+    def __init__(self, routed_ordinal: int = 0) -> None:
+        self.routed_ordinal = self.durable_ordinal = routed_ordinal
+        self.sessions: dict[int, Session] = {}
+        self.by_client: dict[str, Session] = {}
+        self.subscribers: TopicTree[Subscribers] = TopicTree()
+        self.members: dict[str, Subscribers] = {}
+        """The members of each shared subscription. Only its own session is in `subscribers`."""
+        self.retained: TopicTree[Retained] = TopicTree()
+        self.retained_by_ordinal: dict[int, Retained] = {}
+        self.retained_bytes = self.queued_messages = self.last_session_id = 0
+        self._parts: list[bytes] = []
+
+    def restore(self, record: MqttChanged) -> None:
+        if record.is_first:  # an earlier owner may have stopped between two parts
+            self._parts = []
+        self._parts.append(record.data)
+        if record.is_last:
+            data, self._parts = b"".join(self._parts), []
+            for change in changes_in(data):
+                self.apply(change)
+            self.routed_ordinal = self.durable_ordinal = record.routed_ordinal
+
+    def snapshot(self) -> list[MqttChanged]:
+        sessions = chain.from_iterable(one.snapshot() for one in self.sessions.values())
+        changes = chain(sessions, self.retained_by_ordinal.values())
+        if (last := self.last_session_id) and last not in self.sessions:  # no id is used twice
+            changes = chain(changes, (Opened(last, GROUP_PREFIX, "", 0), Ended(last)))
+        return records_of(self.routed_ordinal, changes)
+
+    def apply(self, change: MqttChange) -> None:
+        if isinstance(change, Retained):
+            self._retain(change)
+        elif (session := self.sessions.get(change.session)) is not None:
+            self._apply_to(session, change)
+        elif isinstance(change, Opened):
+            self.sessions[change.session] = self.by_client[change.client_id] = Session(change)
+            self.last_session_id = max(self.last_session_id, change.session)
+
+    def _apply_to(self, session: Session, change: MqttChange) -> None:
+        match change:
+            case Queued():
+                session.queue.append(change)
+                self.queued_messages += 1
+            case Sent():
+                queued = session.queue.popleft()
+                self.queued_messages -= 1
+                if change.packet_id:
+                    session.in_flight[change.packet_id] = queued
+                    session.last_packet_id = change.packet_id
+            case Acknowledged():
+                session.in_flight.pop(change.packet_id, None)
+            case Released():
+                session.in_flight[change.packet_id] = None
+            case Received():
+                received = session.received
+                (received.add if change.is_stored else received.discard)(change.packet_id)
+            case Opened():
+                session.opened = change
+            case Subscribed():
+                self._subscribe(session, change)
+            case Unsubscribed():
+                self._unsubscribe(session, change.filter)
+            case Lagging():
+                session.lagging_from = change.ordinal if change.is_lagging else None
+            case Ended():
+                for topic_filter in [*session.subscriptions]:
+                    self._unsubscribe(session, topic_filter)
+                self.queued_messages -= len(session.queue)
+                del self.sessions[session.id], self.by_client[session.opened.client_id]
+
+    def _subscribe(self, session: Session, change: Subscribed) -> None:
+        session.subscriptions[change.filter] = change
+        if change.filter.startswith(SHARE_PREFIX) and not session.share:
+            self.members.setdefault(change.filter, {})[session] = change
+        elif (subscribers := self.subscribers.get(change.filter)) is None:
+            self.subscribers.put(change.filter, {session: change})
+        else:
+            subscribers[session] = change
+
+    def _unsubscribe(self, session: Session, topic_filter: str) -> None:
+        del session.subscriptions[topic_filter]
+        if topic_filter.startswith(SHARE_PREFIX) and not session.share:
+            del self.members[topic_filter][session]
+            if not self.members[topic_filter]:
+                del self.members[topic_filter]
+        elif (subscribers := self.subscribers.get(topic_filter)) is not None:
+            del subscribers[session]
+            if not subscribers:
+                self.subscribers.remove(topic_filter)
+
+    def _retain(self, change: Retained) -> None:
+        if (old := self.retained.get(change.topic)) is not None:
+            self.retained.remove(old.topic)
+            del self.retained_by_ordinal[old.ordinal]
+            self.retained_bytes -= retained_size(old.topic, len(old.message))
+        if change.message:
+            self.retained.put(change.topic, change)
+            self.retained_by_ordinal[change.ordinal] = change
+            self.retained_bytes += retained_size(change.topic, len(change.message))

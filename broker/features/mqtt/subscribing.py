@@ -1,0 +1,110 @@
+"""Adds and removes subscriptions. A shared one has its own session, which its members drain."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.events_pb2 import Event, Filter, Message
+from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.messages import MAX_QOS
+from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.records import Ended, Opened, Queued, Retained, Subscribed, Unsubscribed
+from broker.features.mqtt.store import GROUP_PREFIX, MqttStore, Session
+from magnetar.mqtt_filters import SHARE_PREFIX, without_share
+
+ALWAYS: Final = 0
+IF_NEW: Final = 1
+"""Values of the option that says when retained messages are sent."""
+
+
+class Subscribing:
+    def __init__(
+        self, store: MqttStore, context: MqttContext, journal: Journal, delivery: Delivery
+    ) -> None:
+        self._store = store
+        self._limits = context.limits
+        self._clock = context.clock
+        self._journal = journal
+        self._delivery = delivery
+
+    def handle(self, connection: Connection, session: Session, request: Event) -> None:
+        """Handle SUBSCRIBE or UNSUBSCRIBE."""
+        is_adding = request.kind == Event.SUBSCRIBE
+        response = self._journal.send(
+            connection,
+            kind=Event.SUBACK if is_adding else Event.UNSUBACK,
+            packet_id=request.packet_id,
+            credit_bytes=request.credit_bytes,
+        )
+        for one in request.filters:
+            reason = one.reason or (self._add if is_adding else self._remove)(session, one)
+            response.filters.add(reason=reason)
+        self._delivery.wake(session)
+
+    def _add(self, session: Session, wanted: Filter) -> int:
+        """Return the granted QoS, or the reason of a refusal."""
+        store, limits, name = self._store, self._limits, wanted.filter
+        known, is_shared = session.subscriptions.get(name), name.startswith(SHARE_PREFIX)
+        is_new_group = is_shared and GROUP_PREFIX + name not in store.by_client
+        retained = []
+        if not is_shared and wanted.retain_handling in ((ALWAYS,) if known else (ALWAYS, IF_NEW)):
+            if len(session.queue) > limits.queued_per_topic:  # before the search, which is costly
+                return Reason.QUOTA_EXCEEDED
+            now_ms = self._clock.wall_ms()
+            retained = [
+                x for x in store.retained.topics_for(name) if not 0 < x.expires_ms <= now_ms
+            ]
+        if (
+            (known is None and len(session.subscriptions) >= limits.max_subscriptions)
+            or (is_new_group and len(store.sessions) >= limits.max_sessions)
+            or (retained and store.queued_messages > 2 * limits.queued_per_topic)
+        ):
+            return Reason.QUOTA_EXCEEDED
+        first = known.first_ordinal if known else store.routed_ordinal
+        if is_new_group:
+            self._journal.change(
+                Opened(group := store.last_session_id + 1, GROUP_PREFIX + name, "", 1)
+            )
+            self._journal.change(
+                Subscribed(group, without_share(name), MAX_QOS, False, True, 0, first)
+            )
+        options = wanted.qos, wanted.no_local, wanted.keeps_retain, wanted.identifier
+        self._journal.change(Subscribed(session.id, name, *options, first), session.is_persistent)
+        identifiers = wanted.identifier.to_bytes(4) if wanted.identifier else b""
+        for one in retained:
+            qos = min(wanted.qos, Message.FromString(one.message).qos)
+            copy = Queued(session.id, one.ordinal, qos, True, identifiers, is_retained_copy=True)
+            self._delivery.queue(session, copy)
+        return wanted.qos
+
+    def _remove(self, session: Session, wanted: Filter) -> int:
+        if wanted.filter not in session.subscriptions:
+            return Reason.NO_SUBSCRIPTION_EXISTED
+        self._journal.change(Unsubscribed(session.id, wanted.filter), session.is_persistent)
+        self.end_if_unused(wanted.filter)
+        return Reason.SUCCESS
+
+    def end_if_unused(self, share: str) -> None:
+        """End a shared subscription without members. Any other filter is ignored."""
+        group = self._store.by_client.get(GROUP_PREFIX + share)
+        if group is not None and share not in self._store.members:
+            self._journal.change(Ended(group.id))
+
+    def end(self, session: Session) -> None:
+        """End a session. Its shared subscriptions get back what another member may take."""
+        filters = [*session.subscriptions]
+        sent = [one for one in session.in_flight.values() if one and one.qos == 1]
+        for queued in (*sent, *session.queue):
+            if (group := self._store.sessions.get(queued.group)) is not None and group.share:
+                self._delivery.queue(group, Queued(group.id, queued.ordinal, queued.qos))
+        self._journal.change(Ended(session.id))
+        for one in filters:
+            self.end_if_unused(one)
+
+    def remove_expired_retained(self) -> None:
+        now_ms = self._clock.wall_ms()
+        retained = self._store.retained_by_ordinal.values()
+        for one in [one for one in retained if 0 < one.expires_ms <= now_ms]:
+            self._journal.change(Retained(one.topic))

@@ -1,0 +1,206 @@
+"""Publishes a queue's dead letters to its dead-letter exchange, and then acknowledges them (Q6).
+
+The queue of a delayed exchange publishes its due messages in the same way, but unchanged.
+Each target has its own backlog of copies, so one that refuses them does not hold up the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
+
+from broker.features.queues.context import QueueContext, QueueHost, future_of
+from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
+from broker.features.queues.routing.message import Message, message_at
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Queue
+from broker.topic.dispatch.dead_letter_port import DeadLetters
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.on_done import OnDone
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.concurrency.waiters import Waiters
+from magnetar.entry import indexes_of
+from magnetar.errors import MagnetarError, MessageTooLarge
+from magnetar.runtime.clock import yield_to_loop
+
+ROUND_BYTES: Final = 1 << 20
+MAX_WAITING_BYTES: Final = 16 << 20
+"""With this much in the backlogs of the targets, no more messages are routed."""
+RETRY_S: Final = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Part:
+    entry: StoredEntry
+    mask: int
+    reason: Reason
+    epoch: int
+    done: OnDone
+    missing_copies: int = 0
+
+
+class _Target(NamedTuple):
+    queue: Queue
+    is_oversized: bool = False
+    """Copies that are too large wait apart from the others, until the policy is raised."""
+
+
+@dataclass(slots=True)
+class _Backlog:
+    task: asyncio.Task[None]
+    copies: deque[tuple[_Part, Message]] = field(default_factory=deque)
+
+
+class ExchangeDeadLetters(DeadLetters):
+    """Dispatch pauses while too many are pending, which bounds the queue of parts."""
+
+    def __init__(
+        self,
+        host: QueueHost,
+        subscription: Subscription,
+        namespace: str,
+        queue: Queue,
+        context: QueueContext,
+    ) -> None:
+        self._host = host
+        self._subscription = subscription
+        self._namespace = namespace
+        self._queue = queue
+        self._clock = context.clock
+        self._owners = context.owners()
+        self._parts: deque[_Part] = deque()
+        self._task: asyncio.Task[None] | None = None
+        self._backlogs: dict[_Target, _Backlog] = {}
+        self._waiting_bytes = 0
+        self._has_room = Waiters()
+        self._problems: dict[_Target | None, str] = {}
+
+    @property
+    def is_busy(self) -> bool:
+        return self._task is not None or bool(self._backlogs)
+
+    @property
+    def problem(self) -> str | None:
+        return next(iter(self._problems.values()), None)
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        for backlog in self._backlogs.values():
+            backlog.task.cancel()
+
+    def forward(
+        self,
+        subscription: str,
+        entry: StoredEntry,
+        mask: int,
+        attempts: int,
+        reason: str,
+        done: OnDone,
+    ) -> None:
+        why = Reason(reason) if reason in [*Reason] else Reason.DELIVERY_LIMIT
+        part = _Part(entry, mask, why, self._subscription.epoch, done)
+        if self._queue.rules.dead_letter_exchange is not None:
+            self._parts.append(part)
+            self._task = self._task or asyncio.create_task(self._run(), name="dead letters")
+        elif why is Reason.EXPIRED and self._host.policies.dead_letter_expired:
+            self._host.dead_letters.forward(subscription, entry, mask, attempts, reason, done)
+        else:
+            self._owners.counters.discarded += mask.bit_count()
+            self._acknowledge(part)
+
+    def _acknowledge(self, part: _Part) -> None:
+        if part.epoch == self._subscription.epoch:
+            self._subscription.acknowledge_skipped(part.entry, part.mask)
+            self._subscription.wake()
+        part.done(None)
+
+    async def _run(self) -> None:
+        while self._parts:
+            while self._waiting_bytes >= MAX_WAITING_BYTES:
+                await self._has_room.wait()
+            try:
+                topology = await self._owners.topology(self._namespace)
+                copies = self._copies(self._parts[0], topology)
+            except MagnetarError as error:
+                await self._wait_after(error, None)
+                continue
+            self._problems.pop(None, None)
+            part = self._parts.popleft()
+            part.missing_copies = len(copies)
+            for queue, message in copies:
+                self._waiting_bytes += message.size_bytes
+                self._backlog(_Target(queue)).append((part, message))
+            if not copies:
+                self._acknowledge(part)
+            await yield_to_loop()
+        self._task = None
+
+    def _backlog(self, target: _Target) -> deque[tuple[_Part, Message]]:
+        if target not in self._backlogs:
+            task = asyncio.create_task(self._send(target), name="dead letters")
+            self._backlogs[target] = _Backlog(task)
+        return self._backlogs[target].copies
+
+    async def _send(self, target: _Target) -> None:
+        copies = self._backlogs[target].copies
+        append = partial(self._owners.append, self._namespace, target.queue)
+        while copies:
+            sent, size_bytes = [], 0
+            while copies and size_bytes < ROUND_BYTES:
+                sent.append(copy := copies.popleft())
+                size_bytes += copy[1].size_bytes
+            errors = await asyncio.gather(*(future_of(partial(append, one)) for _, one in sent))
+            refused, refusal = [], None
+            for copy, error in zip(sent, errors, strict=True):
+                if error is None:
+                    self._stored(*copy)
+                elif isinstance(error, MessageTooLarge) and not target.is_oversized:
+                    self._backlog(_Target(target.queue, is_oversized=True)).append(copy)
+                else:
+                    refused.append(copy)
+                    refusal = error
+            copies.extendleft(reversed(refused))
+            self._has_room.wake()
+            if refusal is None:
+                self._problems.pop(target, None)
+            else:
+                await self._wait_after(refusal, target)
+        del self._backlogs[target]
+
+    def _stored(self, part: _Part, message: Message) -> None:
+        self._waiting_bytes -= message.size_bytes
+        part.missing_copies -= 1
+        if not part.missing_copies:
+            self._acknowledge(part)
+
+    async def _wait_after(self, error: MagnetarError, target: _Target | None) -> None:
+        if target not in self._problems:
+            _log.warning("%s: dead letters have to wait: %s", self._host.name, error)
+        self._problems[target] = str(error)
+        await self._clock.sleep(RETRY_S)
+
+    def _copies(self, part: _Part, topology: Topology) -> list[tuple[Queue, Message]]:
+        queue, view, copies = self._queue, part.entry.view(), []
+        exchange, key = queue.rules.dead_letter_exchange or "", queue.rules.dead_letter_routing_key
+        counters, now_ms = self._owners.counters, self._clock.wall_ms()
+        for index in indexes_of(part.mask):
+            message = message_at(view, index, queue.name, is_routed=True)
+            if queue.holds_delayed:
+                targets = topology.route(exchange, message, is_due=True)
+                counters.unroutable += not targets
+            else:
+                message = dead_letter(message, queue.name, part.reason, now_ms, exchange, key)
+                routed = topology.route(exchange, message)
+                targets = [one for one in routed if not is_cycle(message, one.name)]
+                counters.dead_lettered += bool(targets)
+                counters.discarded += not targets
+                self._subscription.dead_lettered_messages += bool(targets)
+            copies += [(one, message) for one in targets]
+        return copies

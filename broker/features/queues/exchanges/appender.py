@@ -1,0 +1,103 @@
+"""Collects the messages for one queue, from all connections, while a batch is being stored."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from functools import partial
+from typing import Final, NamedTuple
+
+from broker.cluster.links.link import Link
+from broker.cluster.links.link_pb2 import Request, Response
+from broker.features.queues.routing.message import Message, encode_messages
+from broker.features.queues.routing.values import Queue
+from broker.topic.on_done import OnDone
+from magnetar.abridge import quoted
+from magnetar.entry import MAX_MESSAGES_A_BATCH
+from magnetar.errors import BacklogQuotaExceeded, MagnetarError
+
+MAX_BATCH_BYTES: Final = 128 << 10
+HEADER_BYTES: Final = 256
+
+
+class QueueFull(BacklogQuotaExceeded):
+    """A queue with `x-overflow` set to `reject-publish` has refused a message."""
+
+
+class QueueDeleted(MagnetarError):
+    """A queue was deleted with all its messages, including this one."""
+
+
+class _Waiting(NamedTuple):
+    message: Message
+    size_bytes: int
+    deliver_at_ms: int
+    on_done: OnDone
+
+
+class Appender:
+    """The router's limit on pending bytes bounds the messages."""
+
+    def __init__(self, link: Link, queue: Queue) -> None:
+        self._link = link
+        self._queue = queue
+        self._clock = link.context.clock
+        self.producer_name = f"~queue-{link.context.random.getrandbits(96):x}"
+        self._waiting: deque[_Waiting] = deque()
+        self._next_sequence_id = 0
+        self._max_bytes = 0
+        self._is_busy = False
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def add(self, message: Message, size_bytes: int, on_done: OnDone) -> None:
+        due_ms = self._clock.wall_ms() + message.delay_ms if self._queue.holds_delayed else 0
+        self._waiting.append(_Waiting(message, size_bytes, due_ms, on_done))
+        if not self._is_busy:
+            self._is_busy = True
+            asyncio.get_running_loop().call_soon(self._send)
+
+    def opened(self, max_batch_bytes: int) -> None:
+        self._max_bytes = min(max_batch_bytes - HEADER_BYTES, MAX_BATCH_BYTES)
+        if not self._is_busy:
+            self._send()
+
+    def _send(self) -> None:
+        self._is_busy = bool(self._waiting) and self._link.is_open
+        if not self._is_busy:
+            return
+        taken = [self._waiting.popleft()]
+        room_bytes = self._max_bytes - taken[0].size_bytes
+        while self._waiting and len(taken) < MAX_MESSAGES_A_BATCH:
+            if (room_bytes := room_bytes - self._waiting[0].size_bytes) < 0:
+                break
+            taken.append(self._waiting.popleft())
+        try:
+            batch = encode_messages(
+                [one.message for one in taken],
+                self.producer_name,
+                self._next_sequence_id,
+                self._clock.wall_ms(),
+                self._queue.rules.max_priority or 0,
+                [one.deliver_at_ms for one in taken] if self._queue.holds_delayed else None,
+            )
+        except MagnetarError as error:
+            self._finish(taken, error)
+        else:
+            self._next_sequence_id += len(taken)
+            self._link.request(Request(append=batch), partial(self._finish, taken))
+
+    def _finish(self, taken: list[_Waiting], response: Response | MagnetarError) -> None:
+        stored, error = (
+            (0, response) if isinstance(response, Exception) else (response.messages, None)
+        )
+        if error is None and stored < len(taken):
+            error = QueueFull(f"queue {quoted(self._queue.name)} has reached its length limit")
+        asyncio.get_running_loop().call_soon(self._send)
+        for number, one in enumerate(taken):
+            one.on_done(None if number < stored else error)
+
+    def fail(self, error: MagnetarError) -> None:
+        while self._waiting:
+            self._waiting.popleft().on_done(error)

@@ -1,0 +1,107 @@
+"""A broker's copy of one namespace's topology, which it may use while it has a lease (Q1)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from broker.cluster.links.link import Link, LinkContext
+from broker.cluster.links.link_pb2 import Conditions, Empty, Open, Request, Response, Update
+from broker.features.queues.leases import USED_LEASE_S
+from broker.features.queues.records import decode_change, encode_change
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Change
+from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import MagnetarError, TopicNotFound
+
+RENEW_S: Final = 1.0
+
+
+def update_request(change: Change, conditions: Conditions | None = None) -> Request:
+    return Request(update=Update(change=encode_change(change), conditions=conditions))
+
+
+class Follower(Link):
+    def __init__(
+        self,
+        context: LinkContext,
+        namespace: str,
+        find_owner: Callable[..., Awaitable[str]],
+        on_closed: Callable[[], None],
+    ) -> None:
+        self._namespace = namespace
+        self._find_owner = find_owner
+        self._clock = context.clock
+        self._topology = self._arriving = Topology()
+        self._lease_end_s = 0.0
+        self._renewed = Waiters()
+        self._timer: asyncio.TimerHandle | None = None
+        self._renewal = 0
+        super().__init__(context, on_closed)
+
+    @property
+    def current(self) -> Topology | None:
+        """The topology, or None if it may be outdated. Use it only until the next `await`."""
+        self.touch()
+        return self._topology if self._clock.monotonic_s() < self._lease_end_s else None
+
+    async def topology(self) -> Topology:
+        """Wait for a lease. Raises the error with which the link has ended."""
+        while (found := self.current) is None:
+            if self.error is not None:
+                raise self.error
+            await self._renewed.wait()
+        return found
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._renewed) or any(one != self._renewal for one in self._pending)
+
+    def is_final(self, error: MagnetarError) -> bool:
+        """A deleted internal topic is created again only for a request, so its namespace can go."""
+        return super().is_final(error) and not (self.is_busy and type(error) is TopicNotFound)
+
+    async def find_owner(self, unreachable: str) -> str:
+        return await self._find_owner(unreachable, create=self.is_busy)
+
+    def opening(self) -> Open:
+        self._stop_renewing()
+        self._arriving = Topology()
+        return Open(namespace=self._namespace)
+
+    def opened(self, response: Response) -> None:
+        self._topology = self._arriving
+        self._granted(self.opened_s, response)
+
+    def received(self, response: Response) -> None:
+        for change in response.changes:
+            self._arriving.apply(decode_change(change))
+        if response.version:
+            self.send(Request(applied=response.version))
+
+    def _granted(self, asked_s: float, response: Response | MagnetarError) -> None:
+        if isinstance(response, Response):
+            self._lease_end_s = asked_s + USED_LEASE_S
+            self._renewed.wake()
+            wait_s = asked_s + RENEW_S - self._clock.monotonic_s()
+            self._timer = asyncio.get_running_loop().call_later(max(wait_s, 0), self._renew)
+
+    def _renew(self) -> None:
+        granted = partial(self._granted, self._clock.monotonic_s())
+        self._renewal = self.request(Request(renew=Empty()), granted)
+
+    def _stop_renewing(self) -> None:
+        self.forget(self._renewal)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def close(self, error: MagnetarError | None = None) -> None:
+        self._lease_end_s = 0.0
+        self.send(Request(release=Empty()))
+        super().close(error)
+
+    def ended(self, error: MagnetarError) -> None:
+        self._stop_renewing()
+        self._renewed.wake()

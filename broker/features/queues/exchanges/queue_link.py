@@ -1,0 +1,77 @@
+"""The link from this broker to one generation of a queue."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from broker.cluster.links.link import Link, LinkContext
+from broker.cluster.links.link_pb2 import Count, Empty, Open, Request, Response
+from broker.features.queues.exchanges.appender import Appender
+from broker.features.queues.exchanges.receiver import Receiver
+from broker.features.queues.records import encode_change
+from broker.features.queues.routing.values import Change, Queue, QueueCounts
+from magnetar.errors import MagnetarError, TopicNotFound
+
+
+class QueueLink(Link):
+    """`on_missing` returns the error for the requests to a queue whose topic is gone."""
+
+    def __init__(
+        self,
+        context: LinkContext,
+        namespace: str,
+        queue: Queue,
+        find_owner: Callable[[str], Awaitable[str]],
+        on_closed: Callable[[], None] = lambda: None,
+        on_missing: Callable[[TopicNotFound], Awaitable[MagnetarError]] | None = None,
+        *,
+        create: bool = False,
+    ) -> None:
+        super().__init__(context, on_closed)
+        self.queue = queue
+        self.appender = Appender(self, queue)
+        self.receiver = Receiver(self, queue)
+        self._find_owner = find_owner
+        self._on_missing = on_missing
+        self._open = Open(
+            namespace=namespace,
+            queue=encode_change(Change(queue)),
+            create=create,
+            producer_name=self.appender.producer_name,
+        )
+
+    async def count(self, request: Count) -> QueueCounts:
+        self.receiver.flush()
+        response = await self.call(Request(count=request))
+        return QueueCounts(response.messages, response.consumers, response.dead_letter_problem)
+
+    async def purge(self) -> int:
+        """Delete the messages that no consumer holds, and return their number."""
+        self.receiver.flush()
+        return (await self.call(Request(purge=Empty()))).messages
+
+    @property
+    def is_busy(self) -> bool:
+        return super().is_busy or bool(self.appender) or self.receiver.is_busy
+
+    async def find_owner(self, unreachable: str) -> str:
+        return await self._find_owner(unreachable)
+
+    def opening(self) -> Open:
+        return self._open
+
+    def opened(self, response: Response) -> None:
+        self.appender.opened(response.max_batch_bytes)
+        self.receiver.opened()
+
+    def received(self, response: Response) -> None:
+        self.receiver.received(response)
+
+    async def before_end(self, error: MagnetarError) -> MagnetarError:
+        if isinstance(error, TopicNotFound) and self._on_missing is not None:
+            return await self._on_missing(error)
+        return error
+
+    def ended(self, error: MagnetarError) -> None:
+        self.appender.fail(error)
+        self.receiver.ended(error)

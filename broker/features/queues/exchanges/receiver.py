@@ -1,0 +1,242 @@
+"""The consumers of one queue at this broker, and the messages that they hold.
+
+A held message keeps its position at the next owner. If that owner delivers it here again, the
+client does not get it twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Protocol, TypeAlias
+
+from broker.cluster.links import link_pb2 as pb
+from broker.cluster.links.link import Link
+from broker.features.queues.exchanges.appender import QueueDeleted
+from broker.features.queues.queue_session import GETTER
+from broker.features.queues.routing.message import Message, message_at
+from broker.features.queues.routing.values import Queue
+from magnetar.entry import EntryView, indexes_of, parse_prefix
+from magnetar.errors import InvalidArgument, MagnetarError
+
+MAX_OUTCOMES: Final = 1_000
+
+Kind: TypeAlias = "pb.Outcome.Kind.ValueType"
+_Entry = tuple[int, int, int]
+"""A ledger id, an entry id, and the subscription's epoch."""
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False, slots=True)
+class Held:
+    """A delivered message without an outcome."""
+
+    receiver: Receiver
+    consumer: int
+    entry: _Entry
+    index: int
+    is_redelivered: bool
+
+    def settle(self, kind: Kind) -> None:
+        self.receiver.settle(self, kind)
+
+
+class Sink(Protocol):
+    """A consumer of a protocol handler."""
+
+    def credit(self) -> int:
+        """Return how many more messages the owner may send."""
+
+    def deliver(self, message: Message, held: Held) -> bool:
+        """Take a message, or return False to give it back."""
+
+    def cancelled(self, error: MagnetarError) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class _Consumer:
+    sink: Sink
+    attach: pb.Attach
+    request_id: int = 0
+    received: int = 0
+    received_bytes: int = 0
+    last_credit: tuple[int, int] = (0, 0)
+
+
+class Receiver:
+    def __init__(self, link: Link, queue: Queue) -> None:
+        self._link = link
+        self._queue = queue
+        self._consumers: dict[int, _Consumer] = {}
+        self._last_consumer = GETTER
+        self._held: dict[tuple[_Entry, int], Held] = {}
+        self._outcomes: dict[tuple[Kind, int, _Entry], int] = {}
+        self._changed: dict[_Consumer, None] = {}
+        self._is_flushing = False
+        self._settling = 0
+        self._getting = asyncio.Lock()
+        self._got: list[tuple[Message, Held]] | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._consumers or self._held or self._outcomes)
+
+    @property
+    def is_settling(self) -> bool:
+        return bool(self._outcomes or self._settling)
+
+    async def attach(self, sink: Sink, attach: pb.Attach) -> int:
+        """Add a consumer, and return its id. It gets messages after the first `offer`."""
+        number = attach.consumer = self._last_consumer = self._last_consumer + 1
+        try:
+            await self._link.call(pb.Request(attach=attach))
+        except asyncio.CancelledError:
+            self._link.send(pb.Request(cancel=number))
+            raise
+        self._consumers[number] = _Consumer(sink, attach)
+        return number
+
+    async def cancel(self, number: int, *, is_leaving: bool = False) -> None:
+        """Remove a consumer. If the queue is auto-delete, wait until it is deleted or stays.
+
+        If it `is_leaving`, the caller must settle all its messages next.
+        """
+        if (consumer := self._consumers.pop(number, None)) is not None:
+            self._link.forget(consumer.request_id)
+            with suppress(QueueDeleted):
+                await self._link.call(_cancellation(number, is_leaving))
+
+    def drop(self, number: int, *, is_leaving: bool = False) -> None:
+        """Remove a consumer without waiting."""
+        if (consumer := self._consumers.pop(number, None)) is not None:
+            self._link.forget(consumer.request_id)
+            self._link.request(_cancellation(number, is_leaving), lambda _response: None)
+
+    async def get(self) -> tuple[tuple[Message, Held] | None, int]:
+        """Return the next message, if any, and the number of those that remain."""
+        async with self._getting:
+            self.flush()
+            self._got = got = list[tuple[Message, Held]]()
+            try:
+                remaining = (await self._link.call(pb.Request(get=pb.Empty()))).messages
+                return got.pop(0) if got else None, remaining
+            finally:
+                self._got = None
+                for _, unused in got:
+                    unused.settle(pb.Outcome.UNUSED)
+
+    def offer(self, number: int) -> None:
+        """Tell the owner that a consumer's credit may have changed."""
+        if (consumer := self._consumers.get(number)) is not None:
+            self._changed[consumer] = None
+            self._flush_soon()
+
+    def settle(self, held: Held, kind: Kind) -> None:
+        if self._held.pop((held.entry, held.index), None) is not None:
+            key = kind, held.consumer, held.entry
+            self._outcomes[key] = self._outcomes.get(key, 0) | 1 << held.index
+            self._flush_soon()
+
+    async def settled(self) -> None:
+        """Wait until the outcomes so far are durable, or the queue is deleted."""
+        self.flush()
+        if self._settling:
+            with suppress(QueueDeleted):
+                await self._link.call(pb.Request(settle=pb.Settle()))
+
+    def _flush_soon(self) -> None:
+        if not self._is_flushing:
+            self._is_flushing = True
+            asyncio.get_running_loop().call_soon(self.flush)
+
+    def flush(self) -> None:
+        self._is_flushing = False
+        outcomes, self._outcomes = [*self._outcomes.items()], {}
+        for start in range(0, len(outcomes), MAX_OUTCOMES):
+            request = pb.Request()
+            for (kind, consumer, entry), mask in outcomes[start : start + MAX_OUTCOMES]:
+                request.settle.outcomes.add(
+                    kind=kind,
+                    consumer=consumer,
+                    ledger_id=entry[0],
+                    entry_id=entry[1],
+                    epoch=entry[2],
+                    mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"),
+                )
+            self._settling += 1
+            self._link.request(request, self._on_settled)
+        changed, self._changed = self._changed, {}
+        for one in changed:
+            number, credit = (
+                one.attach.consumer,
+                (one.received + one.sink.credit(), one.received_bytes),
+            )
+            if credit != one.last_credit and number in self._consumers:
+                one.last_credit = credit
+                given = pb.Credit(consumer=number, limit=credit[0], received_bytes=credit[1])
+                self._link.send(pb.Request(credit=given))
+
+    def _on_settled(self, _response: pb.Response | MagnetarError) -> None:
+        self._settling -= 1
+
+    def opened(self) -> None:
+        for number, consumer in self._consumers.items():
+            consumer.received, consumer.received_bytes, consumer.last_credit = 0, 0, (0, 0)
+            if not self._link.is_pending(consumer.request_id):
+                request = pb.Request(attach=consumer.attach)
+                consumer.request_id = self._link.request(request, partial(self._attached, number))
+            self.offer(number)
+
+    def _attached(self, number: int, response: pb.Response | MagnetarError) -> None:
+        if isinstance(response, MagnetarError) and (consumer := self._consumers.pop(number, None)):
+            consumer.sink.cancelled(response)
+
+    def received(self, response: pb.Response) -> None:
+        number, consumer = response.consumer, self._consumers.get(response.consumer)
+        for delivery in response.deliveries:
+            entry = delivery.ledger_id, delivery.entry_id, delivery.epoch
+            try:
+                messages = self._messages(delivery)
+            except MagnetarError as error:
+                _log.error("queue %r: cannot read entry %s: %s", self._queue.name, entry[:2], error)
+                self.drop(number)
+                if consumer is not None:
+                    consumer.sink.cancelled(InvalidArgument(f"a message is damaged: {error}"))
+                return
+            if consumer is not None:
+                consumer.received += len(messages)
+                consumer.received_bytes += len(delivery.entry)
+            for index, message in messages:
+                if (known := self._held.get((entry, index))) is not None:
+                    known.consumer = number
+                    continue
+                held = Held(self, number, entry, index, delivery.redelivered)
+                self._held[entry, index] = held
+                if number == GETTER and self._got is not None:
+                    self._got.append((message, held))
+                elif consumer is None or not consumer.sink.deliver(message, held):
+                    self.settle(held, pb.Outcome.UNUSED)
+        self.offer(number)
+
+    def _messages(self, delivery: pb.Delivery) -> list[tuple[int, Message]]:
+        view = EntryView(parse_prefix(delivery.entry)[1])
+        picked, skip = (int.from_bytes(one, "little") for one in (delivery.picked, delivery.skip))
+        return [
+            (index, message_at(view, at, self._queue.name))
+            for at, index in enumerate(indexes_of(picked) if picked else range(view.count))
+            if not skip >> index & 1
+        ]
+
+    def ended(self, error: MagnetarError) -> None:
+        consumers, self._consumers = self._consumers, {}
+        self._held.clear()
+        for consumer in consumers.values():
+            consumer.sink.cancelled(error)
+
+
+def _cancellation(number: int, is_leaving: bool) -> pb.Request:
+    return pb.Request(leave=number) if is_leaving else pb.Request(cancel=number)

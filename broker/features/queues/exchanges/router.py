@@ -1,0 +1,180 @@
+"""A broker's followers and links. It checks no permissions."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Protocol
+
+from broker.cluster.links.link import LinkContext
+from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
+from broker.features.queues.context import RoutingCounters
+from broker.features.queues.exchanges.appender import QueueDeleted
+from broker.features.queues.exchanges.follower import Follower, update_request
+from broker.features.queues.exchanges.queue_link import QueueLink
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.names import queue_topic, topology_topic
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
+from broker.topic.on_done import OnDone
+from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
+from magnetar.topic import TopicName
+
+_log = logging.getLogger(__name__)
+
+
+class Locator(Protocol):
+    async def owner_of(self, name: TopicName, unreachable: str, *, create: bool) -> str: ...
+
+    async def keeper_of(self, queue: Queue) -> str: ...
+
+
+class Router:
+    def __init__(self, context: LinkContext, locator: Locator) -> None:
+        self._context = context
+        self._locator = locator
+        self._followers: dict[str, Follower] = {}
+        self._links: dict[tuple[str, str, int], QueueLink] = {}
+        self._is_closed = False
+        self.counters = RoutingCounters()
+        self.pending_bytes = 0
+        """The size of the messages that wait for their queues, once per message."""
+        self._has_room = Waiters()
+
+    def close(self) -> None:
+        self._is_closed = True
+        for link in (*self._links.values(), *self._followers.values()):
+            link.close()
+
+    def release_leases(self) -> None:
+        """Spare the next coordinators the wait for this broker's leases."""
+        for follower in [*self._followers.values()]:
+            follower.close()
+
+    def follower(self, namespace: str) -> Follower:
+        if (found := self._followers.get(namespace)) is None:
+            find = partial(self._locator.owner_of, topology_topic(namespace))
+            forget = partial(self._followers.__delitem__, namespace)
+            found = self._followers[namespace] = Follower(self._context, namespace, find, forget)
+            if self._is_closed:
+                found.close()
+        return found
+
+    def link(self, namespace: str, queue: Queue) -> QueueLink:
+        if (found := self._links.get(key := (namespace, queue.name, queue.generation))) is None:
+            found = self._links[key] = QueueLink(
+                self._context,
+                namespace,
+                queue,
+                partial(self._find_owner, namespace, queue, False),
+                partial(self._links.__delitem__, key),
+                partial(self._on_missing, namespace, queue),
+            )
+            if self._is_closed:
+                found.close()
+        return found
+
+    async def _find_owner(
+        self, namespace: str, queue: Queue, create: bool, unreachable: str
+    ) -> str:
+        if queue.incarnation:
+            return await self._locator.keeper_of(queue)
+        name = queue_topic(namespace, queue)
+        return await self._locator.owner_of(name, unreachable, create=create)
+
+    async def _on_missing(
+        self, namespace: str, queue: Queue, error: TopicNotFound
+    ) -> MagnetarError:
+        """Remove a queue whose topic has gone. Its messages are refused, unless it was deleted."""
+        with suppress(MagnetarError):
+            found = (await self.topology(namespace)).queues.get(queue.name)
+            if found is None or found.generation != queue.generation:
+                return QueueDeleted(str(error))
+            if found.state is QueueState.DELETING:
+                return QueueDeleted(str(error))
+            await self.delete_queue(namespace, queue, Conditions(if_missing=True))
+        return QueueDeleted(str(error)) if queue.incarnation else error
+
+    # --- publishing
+
+    @property
+    def is_full(self) -> bool:
+        return self.pending_bytes >= self._context.limits.pending_bytes
+
+    async def until_room(self) -> None:
+        while self.is_full:
+            await self._has_room.wait()
+
+    def publish(
+        self, namespace: str, queues: Sequence[Queue], message: Message, on_done: OnDone
+    ) -> None:
+        """Call `on_done` with the first error, once each queue has stored or refused it."""
+        size_bytes, missing = message.size_bytes, len(queues)
+        failure: MagnetarError | None = None
+
+        def stored(error: MagnetarError | None) -> None:
+            nonlocal missing, failure
+            if failure is None and not isinstance(error, QueueDeleted):
+                failure = error
+            if not (missing := missing - 1):
+                self.pending_bytes -= size_bytes
+                self.counters.refused += failure is not None
+                self._has_room.wake()
+                on_done(failure)
+
+        visible = message
+        if "BCC" in message.properties.headers:
+            visible = message._replace(properties=message.properties.with_headers({}, "BCC"))
+        self.pending_bytes += size_bytes
+        for queue in queues:
+            if self._is_closed:
+                stored(AlreadyClosed("the broker is stopping; use another one"))
+            else:
+                copy = message if queue.holds_delayed else visible  # it is routed again
+                self.link(namespace, queue).appender.add(copy, size_bytes, stored)
+
+    # --- `Owners`, for the queues and coordinators of this broker
+
+    async def topology(self, namespace: str) -> Topology:
+        return await self.follower(namespace).topology()
+
+    def keep_following(self, namespace: str) -> None:
+        self.follower(namespace).touch()
+
+    def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None:
+        self.publish(namespace, [queue], message, on_done)
+
+    def _new_link(self, namespace: str, queue: Queue, *, create: bool = False) -> QueueLink:
+        """Return a link that does not call the coordinator, which is waiting for it."""
+        find_owner = partial(self._find_owner, namespace, queue, create)
+        return QueueLink(self._context, namespace, queue, find_owner, create=create)
+
+    async def create_at_owner(self, namespace: str, queue: Queue) -> None:
+        with closing(self._new_link(namespace, queue, create=True)) as link:
+            await link.count(Count())
+
+    async def destroy_at_owner(self, namespace: str, queue: Queue) -> None:
+        """Retry after any refusal, because the queue has already lost its bindings (Q4)."""
+        while True:
+            try:
+                with closing(self._new_link(namespace, queue)) as link:
+                    await link.call(Request(destroy=Empty()))
+                return
+            except TopicNotFound:
+                return
+            except MagnetarError as error:
+                _log.warning("%s: cannot delete queue %r yet: %s", namespace, queue.name, error)
+                await self._context.clock.sleep(1)
+
+    async def count_at_owner(
+        self, namespace: str, queue: Queue, conditions: Conditions
+    ) -> QueueCounts:
+        with closing(self._new_link(namespace, queue)) as link:
+            return await link.count(Count(conditions=conditions))
+
+    async def delete_queue(self, namespace: str, queue: Queue, conditions: Conditions) -> int:
+        request = update_request(Change(queue, is_removal=True), conditions)
+        return (await self.follower(namespace).call(request)).messages

@@ -1,0 +1,154 @@
+"""Makes a topic a queue, or the coordinator of a namespace's exchanges, queues and bindings."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from broker.api.requests import SubscriptionKind
+from broker.features.queues.context import QueueContext
+from broker.features.queues.coordinator import TopologyCoordinator
+from broker.features.queues.owned_queue import OwnedQueue
+from broker.features.queues.records import QueueSet
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueState
+from broker.topic.on_done import done
+from broker.topic.retention import holds
+from broker.topic.state.offset_records import StartMoved
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.abridge import quoted
+from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicNotFound
+from metadata.subscriptions import SubscriptionSettings
+
+if TYPE_CHECKING:
+    from broker.topic.topic import Topic
+
+
+class QueueRoles:
+    __slots__ = ("_context", "_topic", "coordinator", "own")
+
+    def __init__(self, topic: Topic, context: QueueContext) -> None:
+        self._topic = topic
+        self._context = context
+        self.own: OwnedQueue | None = None
+        self.coordinator: TopologyCoordinator | None = None
+
+    @property
+    def in_use(self) -> bool:
+        return any(one.in_use for one in (self.own, self.coordinator) if one is not None)
+
+    def loaded(self) -> None:
+        state = self._topic.state
+        if state.queues.own.queue and (subscription := state.subscriptions.get(SUBSCRIPTION)):
+            self._start(subscription)
+        if state.queues.topology is not None:
+            self.open_coordinator()
+
+    def _start(self, subscription: Subscription) -> OwnedQueue:
+        self.own = OwnedQueue(self._topic, self._topic.state.queues, subscription, self._context)
+        self.own.start()
+        return self.own
+
+    def wake(self) -> None:
+        if self.own is not None:
+            self.own.wake()
+
+    def close(self, error: MagnetarError) -> None:
+        for one in (self.own, self.coordinator):
+            if one is not None:
+                one.close(error)
+
+    def open_coordinator(self) -> TopologyCoordinator:
+        topic = self._topic
+        topic.refuse_if_closing()
+        if self.coordinator is None:
+            self.coordinator = TopologyCoordinator(topic, topic.state.queues, self._context)
+        return self.coordinator
+
+    def open_queue(self, wanted: Queue) -> OwnedQueue:
+        """Raises TopicNotFound unless the topic is this generation of the queue."""
+        self._topic.refuse_if_closing()
+        self._topic.touch()
+        if self.own is None or self.own.queue.generation != wanted.generation:
+            raise TopicNotFound(f"queue {quoted(wanted.name)} was deleted")
+        return self.own
+
+    async def create_queue(self, wanted: Queue) -> None:
+        """Make the topic a queue. An existing subscription `queue` keeps its backlog.
+
+        A topic that keeps its messages for its first subscription gives them to the queue.
+        """
+        topic, store = self._topic, self._topic.state.queues
+        first_stored = await topic.log.first_stored_ordinal() or 0
+        topic.refuse_if_closing()
+        if self.own is None or self.own.queue.generation < wanted.generation:
+            existing = topic.state.subscriptions.get(SUBSCRIPTION)
+            if existing is None:
+                topic.check_subscription_limit()
+            elif (
+                existing.settings != SubscriptionSettings()
+                or not existing.durable
+                or (existing.consumers and existing.kind is not SubscriptionKind.SHARED)
+            ):
+                raise ResourceInUse(
+                    f"{topic.name} cannot be a queue, because its subscription {SUBSCRIPTION!r} is"
+                    " not a plain shared one; use another name"
+                )
+            if not (topic.log.has_had_messages or topic.in_use or topic.state.subscriptions):
+                # First, because the next owner could not tell once the subscription exists.
+                store.apply(QueueSet(wanted, owns_topic=True))
+                topic.write_state(store.own, lambda _error: None)
+            unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
+            floor = max(unread[0].ordinal, first_stored) if unread else topic.log.end_ordinal
+            subscription = await topic.obtain_subscription(
+                SUBSCRIPTION, SubscriptionKind.SHARED, floor, SubscriptionSettings()
+            )
+            topic.refuse_if_closing()
+            if self.own is None or self.own.queue.generation < wanted.generation:
+                self._stop(ConnectionFailed("the queue was declared again"))
+                queue = replace(wanted, state=QueueState.ACTIVE)
+                was_used = existing is not None
+                store.apply(QueueSet(queue, store.own.owns_topic, False, was_used))
+                self._start(subscription)
+                subscription.policies_changed()
+        await done(partial(topic.write_state, store.own))
+
+    @property
+    def may_delete_topic(self) -> bool:
+        """Whether nothing but the queue has ever used the topic, as far as is known."""
+        topic = self._topic
+        has_others = any(
+            one.kind is not holds.PEER
+            and (one.kind, one.name) != (holds.SUBSCRIPTION, SUBSCRIPTION)
+            for one in topic.holds.preventing_deletion()
+        )
+        return topic.state.queues.own.owns_topic and not has_others
+
+    def subscription_deleted(self, subscription: Subscription) -> None:
+        if self.own is not None and self.own.subscription is subscription:
+            error = TopicNotFound(f"queue {quoted(self.own.queue.name)} was deleted")
+            self._stop(error)
+            for consumer in [*subscription.consumers]:
+                consumer.end(error)
+            self._topic.state.queues.apply(record := QueueSet(None))
+            self._topic.write_state(record, lambda _error: None)
+            self._delete_acknowledged(subscription.durable_floor)
+
+    def _delete_acknowledged(self, floor: int) -> None:
+        """Keep a queue that is declared again from getting what this one has acknowledged.
+
+        A compacted topic keeps its start, or Kafka's consumers would miss its values.
+        """
+        topic = self._topic
+        if topic.compactor.needed_from is not None:
+            return
+        is_unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
+        if is_unread and not topic.policies.retention_ms and topic.memory is None:
+            moved = StartMoved(min(floor, topic.holds.kept_from(holds.FIRST_SUBSCRIPTION)))
+            topic.log.offsets.apply(moved)
+            topic.write_state(moved, lambda _error: None)
+
+    def _stop(self, error: MagnetarError) -> None:
+        if self.own is not None:
+            self.own.close(error)
+            self.own = None

@@ -1,0 +1,167 @@
+"""Counts the messages that wait in a queue, and enforces its limits on them.
+
+Messages that a consumer has received, or that are becoming dead letters, do not count.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterable
+from typing import Final
+
+from broker.features.queues.routing.deaths import Reason
+from broker.features.queues.routing.values import MAX_NUMBER, QueueRules
+from broker.topic.dispatch.waiting import Wait
+from broker.topic.forwarding.copies import payload_bytes
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.state.cursor import CHUNK_BITS
+from broker.topic.state.state_records import Acknowledged
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.entry import EntryView, indexes_of
+from magnetar.errors import InvalidFrame
+from metadata.gaps import Gaps
+
+READ_ENTRIES: Final = 100
+READ_BYTES: Final = 1 << 20
+
+
+class _Sizes:
+    """The sizes of the unacknowledged payloads from an ordinal on."""
+
+    def __init__(self, start: int, gaps: Gaps) -> None:
+        self._start = self._floor = self.end = start
+        self._gaps = gaps
+        self._sizes = array("I")
+        self.total_bytes = 0
+
+    def _index(self, ordinal: int) -> int:
+        return self._gaps.count(self._start, ordinal)
+
+    def add(self, entry: StoredEntry, unacknowledged: int) -> None:
+        self._sizes.extend([0] * self._gaps.count(self.end, entry.end_ordinal))
+        self.end = self._gaps.skip(entry.end_ordinal)
+        try:
+            view = entry.view()
+        except InvalidFrame:
+            return
+        first = len(self._sizes) - entry.count
+        for index in indexes_of(unacknowledged):
+            self._sizes[first + index] = size = payload_bytes(view, index)
+            self.total_bytes += size
+
+    def of(self, masks: Iterable[tuple[int, int]]) -> int:
+        ordinals = (first + index for first, mask in masks for index in indexes_of(mask))
+        return sum(self._sizes[self._index(at)] for at in ordinals if self._floor <= at < self.end)
+
+    def acknowledged(self, record: Acknowledged) -> None:
+        for chunk, bits in record.chunks:
+            for index in indexes_of(bits):
+                if self._floor <= (ordinal := (chunk << CHUNK_BITS) + index) < self.end:
+                    self.total_bytes -= self._sizes[at := self._index(ordinal)]
+                    self._sizes[at] = 0
+        before, self._floor = self._index(self._floor), max(record.floor, self._floor)
+        passed = self._index(self._floor)
+        self.total_bytes -= sum(self._sizes[before:passed])
+        self.end = max(self.end, self._floor)
+        if 2 * passed > len(self._sizes):
+            del self._sizes[:passed]
+            self._start = self._floor
+
+
+class QueueLength:
+    """The caller must not run the coroutines concurrently."""
+
+    def __init__(self, subscription: Subscription, log: TopicLog, rules: QueueRules) -> None:
+        self._subscription = subscription
+        self._dispatcher = subscription.dispatcher
+        self._log = log
+        self._max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
+        self._max_bytes = rules.max_length_bytes
+        self.is_limited = rules.max_length is not None or self._max_bytes is not None
+        self._sizes = _Sizes(subscription.cursor.floor, log.gaps)
+        self._epoch = subscription.epoch
+        self._head = self._restarts = 0
+        """No message before this ordinal was waiting at the last drop."""
+
+    @property
+    def messages(self) -> int:
+        dispatcher, subscription = self._dispatcher, self._subscription
+        leaving = subscription.expiry.dead_lettering_messages
+        leaving += dispatcher.waiting.messages[Wait.DEAD_LETTER]
+        return max(subscription.backlog_messages - dispatcher.in_flight.messages - leaving, 0)
+
+    def acknowledged(self, record: Acknowledged) -> None:
+        if self._max_bytes is not None:
+            self._sizes.acknowledged(record)
+
+    async def _room(self) -> tuple[int, int]:
+        """Return how many more messages and bytes fit. Waiting consumers take some at once."""
+        subscription, room_bytes = self._subscription, MAX_NUMBER
+        if self._max_bytes is not None:
+            await self._read_sizes()
+            await subscription.flushed()
+            taken = [*self._dispatcher.in_flight.masks().items()]
+            taken += subscription.expiry.dead_lettering_masks()
+            room_bytes = self._max_bytes - self._sizes.total_bytes + self._sizes.of(taken)
+        wanted = sum(map(self._dispatcher.sender.capacity, subscription.consumers))
+        return self._max_messages + wanted - self.messages, room_bytes
+
+    async def _read_sizes(self) -> None:
+        subscription, end = self._subscription, self._log.end_ordinal
+        if self._epoch != subscription.epoch:
+            self._epoch = subscription.epoch
+            self._sizes = _Sizes(subscription.cursor.floor, self._log.gaps)
+        while self._sizes.end < end and (entries := await self._read(self._sizes.end)):
+            for entry in entries:
+                if entry.end_ordinal > self._sizes.end:
+                    self._sizes.add(entry, self._unacknowledged(entry))
+
+    async def _read(self, ordinal: int) -> list[StoredEntry]:
+        after = await self._log.before_ordinal(ordinal)
+        return await self._log.read_stable(after, READ_ENTRIES, READ_BYTES)
+
+    def _unacknowledged(self, entry: StoredEntry) -> int:
+        return entry.present & ~self._subscription.cursor.mask(entry.first_ordinal, entry.count)
+
+    async def fitting(self, view: EntryView, start: int) -> int:
+        """Return the index of a batch's first message from `start` that exceeds a limit."""
+        room, room_bytes = await self._room()
+        for index in range(start, view.count):
+            room, room_bytes = room - 1, room_bytes - payload_bytes(view, index)
+            if room < 0 or room_bytes < 0:
+                return index
+        return view.count
+
+    async def drop_head(self) -> None:
+        """Discard the oldest messages until the queue is within its limits."""
+        expiry = self._subscription.expiry
+        start = self._first_waiting()
+        while min(await self._room()) < 0 and not expiry.full:
+            if not (entries := await self._read(start)):
+                return
+            room, room_bytes = await self._room()
+            in_flight = self._dispatcher.in_flight.masks()
+            leaving = dict(expiry.dead_lettering_masks())
+            for entry in entries:
+                first, dropped = entry.first_ordinal, 0
+                busy = in_flight.get(first, 0) | leaving.get(first, 0)
+                for index in indexes_of(self._unacknowledged(entry) & ~busy):
+                    if room >= 0 and room_bytes >= 0:
+                        break
+                    dropped |= 1 << index
+                    room += 1
+                    room_bytes += self._sizes.of([(first + index, 1)])
+                expiry.discard(entry, dropped, Reason.MAX_LENGTH)
+                self._head = first
+                if room >= 0 and room_bytes >= 0:
+                    return
+            start = entries[-1].end_ordinal
+
+    def _first_waiting(self) -> int:
+        dispatcher = self._dispatcher
+        if self._restarts != dispatcher.restarts:
+            self._head, self._restarts = 0, dispatcher.restarts
+        returned = [one.first_ordinal for one in dispatcher.waiting.entries.values()]
+        returned += [one.ordinal for one in dispatcher.sender.redeliveries]
+        return max(min([self._head, *returned]), self._subscription.cursor.floor)

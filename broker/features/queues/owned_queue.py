@@ -1,0 +1,252 @@
+"""A queue at its owner: the rules of its subscription, its consumers and its timers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from broker.cluster.links.link_pb2 import Conditions
+from broker.cluster.links.session import Session
+from broker.features.queues.context import QueueContext, QueueHost
+from broker.features.queues.dead_letters import ExchangeDeadLetters
+from broker.features.queues.length import QueueLength
+from broker.features.queues.records import QueueStore
+from broker.features.queues.routing.message import ZERO_TTL_MS
+from broker.features.queues.routing.values import QueueCounts
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.on_done import done
+from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
+from magnetar.abridge import quoted
+from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
+from magnetar.topic import TopicName
+
+MIN_PAUSE_S: Final = 0.03
+"""The time between two scans for expired messages, so that a busy queue expires them in batches."""
+PAUSE_PER_SCAN: Final = 5
+RETRY_S: Final = 1.0
+RETURN_S: Final = 30.0
+"""How long an auto-delete queue waits for consumers that it has lost without their cancelling."""
+SEAL_S: Final = 10.0
+"""How long a queue stays empty or unused for a deletion with that condition."""
+POLL_S: Final = 0.05
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False, slots=True)
+class LinkedConsumer:
+    """A consumer at any broker. After it is cancelled, its session keeps what it has received."""
+
+    session: ConsumerSession
+    is_exclusive: bool = False
+    limit: int = 0
+
+
+class OwnedQueue:
+    def __init__(
+        self, host: QueueHost, store: QueueStore, subscription: Subscription, context: QueueContext
+    ) -> None:
+        assert store.own.queue is not None
+        name = TopicName.parse(host.name)
+        self.host = host
+        self.subscription = subscription
+        self.queue = store.own.queue
+        self.rules = self.queue.rules
+        self.clock = context.clock
+        self._namespace = f"{name.tenant}/{name.namespace}"
+        self._store = store
+        self._owners = context.owners()
+        self.length = QueueLength(subscription, host.log, self.rules)
+        self.length_lock = asyncio.Lock()
+        self.dead_letters = ExchangeDeadLetters(
+            host, subscription, self._namespace, self.queue, context
+        )
+        self.sessions: dict[Session, None] = {}
+        self.linked_sessions = 0
+        """How many of the subscription's consumers belong to links."""
+        self._consumers: dict[LinkedConsumer, None] = {}
+        self._leaving: dict[LinkedConsumer, None] = {}
+        """The next single active consumer waits for their messages, to keep the order."""
+        self.redelivered_below = host.log.end_ordinal if store.own.has_delivered else 0
+        """An earlier owner may have delivered the messages before this ordinal."""
+        self._stored = store.own
+        self._unused_since_s: float | None = self.clock.monotonic_s()
+        self._sealed_until_s = 0.0
+        self._is_deleting = self._has_deadline = False
+        self._woken = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self.follow_policies()
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._run(), name="queue timers")
+
+    def close(self, error: MagnetarError) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self.dead_letters.close()
+        for session in [*self.sessions]:
+            session.end(error)
+
+    @property
+    def in_use(self) -> bool:
+        is_in_memory = bool(self.queue.incarnation)
+        return is_in_memory or self._has_deadline or self.dead_letters.is_busy
+
+    def follow_policies(self) -> None:
+        base, rules = self.host.policies, self.rules
+        ttl_ms = 0 if rules.message_ttl is None else max(rules.message_ttl, ZERO_TTL_MS)
+        ttls_ms = [1] if self.queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
+        policies = replace(
+            base,
+            message_ttl_ms=min(ttls_ms, default=0),
+            dead_letter_expired=base.dead_letter_expired or rules.dead_letter_exchange is not None,
+            priority_dispatch=base.priority_dispatch or bool(rules.max_priority),
+        )
+        max_deliveries = 0 if rules.delivery_limit is None else rules.delivery_limit + 1
+        self.subscription.overrides = QueueOverrides(
+            policies, max_deliveries, self.dead_letters, self.length.acknowledged
+        )
+
+    def wake(self) -> None:
+        """Check the rules, because messages have arrived, left or returned, or a consumer left."""
+        if self.length.is_limited or self.queue.has_timers:
+            self._woken.set()
+
+    def maintain(self) -> None:
+        if self.consumers:  # they may wait for the dead letters of queues that are not loaded
+            self._owners.keep_following(self._namespace)
+        self.wake()
+
+    # --- consumers
+
+    @property
+    def consumers(self) -> int:
+        return len(self._consumers) + len(self.subscription.consumers) - self.linked_sessions
+
+    async def before_delivery(self, *, is_consumer: bool) -> None:
+        """Store that the next owner must expect redeliveries, and may delete the queue."""
+        await self.until_unsealed()
+        own = self._store.own
+        wanted = replace(own, has_delivered=True, had_consumer=own.had_consumer or is_consumer)
+        if wanted != self._stored:
+            self._store.apply(wanted)
+            await done(partial(self.host.write_state, wanted))
+            self._stored = wanted
+        self.note_use()
+
+    def add(self, consumer: LinkedConsumer) -> None:
+        if self._is_deleting:
+            raise TopicNotFound(f"queue {quoted(self.queue.name)} is being deleted")
+        first = next(iter(self._consumers), None)
+        if (first and first.is_exclusive) or (consumer.is_exclusive and self.consumers):
+            raise ConsumerBusy(
+                f"queue {quoted(self.queue.name)} cannot have an exclusive consumer and another one"
+            )
+        self._consumers[consumer] = self._unused_since_s = None
+
+    def remove(self, consumer: LinkedConsumer, *, is_leaving: bool = False) -> None:
+        """A consumer that `is_leaving` must be removed again when its messages have returned."""
+        self._consumers.pop(consumer, None)
+        self._leaving.pop(consumer, None)
+        if is_leaving:
+            self._leaving[consumer] = None
+        consumer.session.permits = 0
+        if self.rules.single_active_consumer and self._consumers:
+            self.apply_credit(next(iter(self._consumers)))
+        self.wake()
+
+    def apply_credit(self, consumer: LinkedConsumer) -> None:
+        session, first = consumer.session, next(iter(self._consumers), None)
+        if (consumer is first and not self._leaving) or (
+            consumer in self._consumers and not self.rules.single_active_consumer
+        ):
+            session.permits = 0
+            session.add_permits(max(consumer.limit - session.delivered_messages, 0))
+
+    # --- counts and deletion
+
+    async def count(self, conditions: Conditions) -> QueueCounts:
+        """Raises ResourceInUse unless the conditions of a deletion hold."""
+        with suppress(MagnetarError):
+            await self.subscription.backlog_expiry.run_now()
+        counts = QueueCounts(self.length.messages, self.consumers, self.dead_letters.problem or "")
+        name = quoted(self.queue.name)
+        if conditions.if_unused and counts.consumers:
+            raise ResourceInUse(f"queue {name} is in use; cancel its consumers first")
+        if conditions.if_empty and (counts.messages or self.host.log.pending_entries):
+            raise ResourceInUse(f"queue {name} is not empty; purge it first")
+        if conditions.if_unused or conditions.if_empty:
+            self._sealed_until_s = self.clock.monotonic_s() + SEAL_S
+        return counts
+
+    @property
+    def is_sealed(self) -> bool:
+        return self.clock.monotonic_s() < self._sealed_until_s
+
+    async def until_unsealed(self) -> None:
+        while self.is_sealed:
+            await self.clock.sleep(POLL_S)
+
+    def note_use(self) -> None:
+        if self._unused_since_s is not None:
+            self._unused_since_s = self.clock.monotonic_s()
+
+    async def delete_if_unused(self) -> None:
+        if not self.consumers:
+            self._is_deleting = True
+            self.wake()  # in case this call is cancelled
+            await self._owners.delete_queue(self._namespace, self.queue, Conditions())
+
+    # --- timers
+
+    async def enforce_length(self) -> None:
+        if self.length.is_limited and not self.rules.rejects_publishes:
+            async with self.length_lock:
+                await self.length.drop_head()
+
+    async def _run(self) -> None:
+        clock = self.clock
+        while True:
+            self._woken.clear()
+            began_s = clock.monotonic_s()
+            try:
+                await self.enforce_length()
+                waits_s = [await self._expire_messages(), await self._expire_queue()]
+            except MagnetarError as error:
+                _log.info("%s: a rule of the queue has to wait: %s", self.host.name, error)
+                waits_s = [RETRY_S]
+            wait_s = min((one for one in waits_s if one is not None), default=None)
+            self._has_deadline = wait_s is not None
+            took_s = clock.monotonic_s() - began_s
+            await clock.sleep(pause_s := min(max(PAUSE_PER_SCAN * took_s, MIN_PAUSE_S), RETRY_S))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if wait_s is None else wait_s - pause_s):
+                    await self._woken.wait()
+
+    async def _expire_messages(self) -> float | None:
+        """Return the time until the next scan. Without dead letters, maintenance is soon enough."""
+        if self.rules.dead_letter_exchange is None:
+            return None
+        due_ms = await self.subscription.backlog_expiry.run_now()
+        return None if due_ms is None else max(due_ms - self.clock.wall_ms(), 0) / 1000
+
+    async def _expire_queue(self) -> float | None:
+        now_s = self.clock.monotonic_s()
+        if self.consumers:
+            self._unused_since_s = None
+            return None
+        if self._unused_since_s is None:
+            self._unused_since_s = now_s
+        limits_s = [] if self.rules.expires is None else [self.rules.expires / 1000]
+        if self.queue.auto_delete and self._store.own.had_consumer:
+            limits_s.append(RETURN_S)
+        if not (limits_s or self._is_deleting):
+            return None
+        if self._is_deleting or (left_s := self._unused_since_s + min(limits_s) - now_s) <= 0:
+            await self.delete_if_unused()
+            return RETRY_S
+        return left_s

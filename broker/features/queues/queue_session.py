@@ -1,0 +1,319 @@
+"""Serves one broker's link to a queue: its batches, its consumers and their outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import Final
+
+from broker.api.requests import (
+    Access,
+    Delivery,
+    MessagePosition,
+    OpenConsumer,
+    Receipt,
+    SubscriptionKind,
+)
+from broker.cluster.links import link_pb2 as pb
+from broker.cluster.links.session import Later, Session
+from broker.features.queues.context import future_of
+from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
+from broker.features.queues.routing.deaths import Reason
+from broker.features.queues.routing.values import SUBSCRIPTION
+from broker.topic.on_done import done
+from broker.topic.publishing.producer_session import ProducerSession
+from magnetar.entry import EntryView, Formats, parse_prefix, select
+from magnetar.errors import (
+    BacklogQuotaExceeded,
+    ConnectionFailed,
+    InvalidArgument,
+    MagnetarError,
+    NotSupported,
+)
+from magnetar.runtime.clock import yield_to_loop
+
+GETTER: Final = 0
+"""The id of the consumer that serves `get`. It does not count as one of the queue's consumers."""
+GET_TURNS: Final = 3
+GET_POLL_S: Final = 0.002
+GET_TIMEOUT_S: Final = 5.0
+"""How long `get` waits for a message that is counted, but that an open transaction may hold up."""
+ALL_AGES_MS: Final = -(1 << 40)
+_ACCESS: Final = Access(has_generated_name=True)
+
+
+class QueueSession:
+    def __init__(
+        self,
+        queue: OwnedQueue,
+        session: Session,
+        producer_name: str,
+        destroy: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._queue = queue
+        self._subscription = queue.subscription
+        self._session = session
+        self._producer_name = producer_name
+        self._destroy = destroy
+        self._producer: ProducerSession | None = None
+        self._stored_through = -1
+        self._on_receipt: Callable[[MagnetarError | None], None] = lambda _error: None
+        self._consumers: dict[int, LinkedConsumer] = {}
+        self._cancelled: dict[int, None] = {}
+        self._sent_bytes: dict[int, int] = {}
+        self._received_bytes: dict[int, int] = {}
+        self._getting = asyncio.Lock()
+        self._acknowledging: set[asyncio.Future[MagnetarError | None]] = set()
+        queue.sessions[session] = None
+
+    def close(self) -> None:
+        self._queue.sessions.pop(self._session, None)
+        if self._producer is not None:
+            self._producer.close(permanently=True)
+        for number in [*self._consumers]:
+            self._close_consumer(number)
+
+    async def handle(self, request: pb.Request) -> pb.Response | Later | None:
+        match request.WhichOneof("kind"):
+            case "open":
+                return pb.Response(max_batch_bytes=self._queue.host.policies.max_message_size_bytes)
+            case "append":
+                return self._append(request.append)
+            case "attach":
+                await self._attach(request.attach)
+                return pb.Response()
+            case "credit":
+                self._credit(request.credit)
+                return None
+            case "cancel":
+                return self._cancel(request.cancel)
+            case "leave":
+                return self._cancel(request.leave, is_leaving=True)
+            case "settle":
+                await self._settle(request.settle)
+                return self._flushed()
+            case "get":
+                return self._get()
+            case "count":
+                return self._count(request.count)
+            case "purge":
+                return self._purge()
+            case "destroy":
+                del self._queue.sessions[self._session]  # so that it outlives the queue
+                await self._destroy()
+                return pb.Response()
+        raise NotSupported("the queue's owner runs an older release; upgrade it")
+
+    # --- publishing
+
+    async def _append(self, batch: bytes) -> pb.Response:
+        """Store the messages that fit, except those that an earlier attempt has stored (Q5)."""
+        queue, view = self._queue, EntryView(batch, verify=False)
+        producer = self._producer or await self._open_producer()
+        first = view.header.first_sequence_id
+        known = min(max(self._stored_through + 1 - first, 0), view.count)
+        rejects = queue.length.is_limited and queue.rules.rejects_publishes
+        async with queue.length_lock if rejects else nullcontext():
+            end = await queue.length.fitting(view, known) if rejects else view.count
+            if known < end:
+                part = batch if end - known == view.count else select(view, range(known, end))
+                if error := await self._store(producer, part):
+                    if not known:
+                        raise error
+                    end = known
+                self._stored_through = first + end - 1
+        with suppress(MagnetarError):  # the timer tries again
+            await queue.enforce_length()
+        return pb.Response(messages=end)
+
+    async def _open_producer(self) -> ProducerSession:
+        def on_receipts(receipts: list[Receipt]) -> None:
+            self._on_receipt(receipts[0].error)
+
+        self._producer = await self._queue.host.publishing.open_producer(
+            self._producer_name, 0, on_receipts, self._session.end, _ACCESS
+        )
+        self._producer.host = self._producer_name
+        self._stored_through = self._producer.last_sequence_id
+        return self._producer
+
+    async def _store(self, producer: ProducerSession, batch: bytes) -> MagnetarError | None:
+        host = self._queue.host
+        while producer.congested or self._queue.is_sealed:
+            await producer.ready()
+            await self._queue.until_unsealed()
+        if host.standby:
+            return InvalidArgument(f"{host.name}: {host.standby}")
+        if not host.has_memory_for(len(batch)):
+            return BacklogQuotaExceeded(
+                f"{host.name} is full (settings memory_topic_bytes and memory_bytes); consume it"
+                " faster, or use a durable queue"
+            )
+        receipt = future_of(partial(setattr, self, "_on_receipt"))
+        producer.publish(batch)
+        return await receipt
+
+    # --- consuming
+
+    async def _open_consumer(self, attach: pb.Attach) -> LinkedConsumer:
+        number, queue = attach.consumer, self._queue
+        await queue.before_delivery(is_consumer=number != GETTER)
+        request = OpenConsumer(
+            queue.host.name,
+            SUBSCRIPTION,
+            SubscriptionKind.SHARED,
+            consumer_name=attach.name,
+            host=attach.host,
+            entry_formats=Formats.ALL,
+            priority_level=-attach.priority,
+        )
+        session = await queue.host.open_consumer(
+            request,
+            partial(self._deliver, number),
+            self._session.end,
+            lambda: self._sent_bytes.get(number, 0) - self._received_bytes.get(number, 0),
+        )
+        session.protocol = attach.protocol
+        queue.linked_sessions += 1
+        self._consumers[number] = LinkedConsumer(session, attach.exclusive)
+        return self._consumers[number]
+
+    async def _attach(self, attach: pb.Attach) -> None:
+        consumer = await self._open_consumer(attach)
+        try:
+            self._queue.add(consumer)
+        except MagnetarError:
+            self._close_consumer(attach.consumer)
+            raise
+
+    def _close_consumer(self, number: int) -> None:
+        consumer = self._consumers.pop(number)
+        for known in (self._cancelled, self._sent_bytes, self._received_bytes):
+            known.pop(number, None)
+        self._queue.linked_sessions -= 1
+        consumer.session.close()
+        self._queue.remove(consumer)
+
+    def _credit(self, credit: pb.Credit) -> None:
+        if (consumer := self._consumers.get(credit.consumer)) is not None:
+            consumer.limit = credit.limit
+            self._received_bytes[credit.consumer] = credit.received_bytes
+            self._queue.apply_credit(consumer)
+
+    def _deliver(self, number: int, deliveries: list[Delivery]) -> None:
+        response, below = pb.Response(consumer=number), self._queue.redelivered_below
+        for one in deliveries:
+            is_old = bool(below) and parse_prefix(one.entry)[0].first_ordinal < below
+            response.deliveries.add(
+                ledger_id=one.ledger_id,
+                entry_id=one.entry_id,
+                entry=one.entry,
+                skip=one.skip,
+                picked=one.picked,
+                epoch=one.epoch,
+                redelivered=is_old or one.redelivery_count > 0,
+            )
+            if number != GETTER:
+                self._sent_bytes[number] = self._sent_bytes.get(number, 0) + len(one.entry)
+        self._session.respond(response)
+        self._queue.wake()
+
+    def _cancel(self, number: int, *, is_leaving: bool = False) -> pb.Response | Later:
+        if (consumer := self._consumers.get(number)) is None:
+            return pb.Response()
+        self._queue.remove(consumer, is_leaving=is_leaving)
+        self._cancelled[number] = None
+        self._close_finished()
+        return self._auto_delete() if self._queue.queue.auto_delete else pb.Response()
+
+    async def _auto_delete(self) -> pb.Response:
+        await self._queue.delete_if_unused()
+        return pb.Response()
+
+    def _close_finished(self) -> None:
+        for number in [one for one in self._cancelled if not self._consumers[one].session.held]:
+            self._close_consumer(number)
+
+    async def _settle(self, settle: pb.Settle) -> None:
+        """Acknowledge and reject by position, so that it works for an earlier owner's messages."""
+        acknowledged = []
+        for one in settle.outcomes:
+            mask = int.from_bytes(one.mask, "little")
+            position = MessagePosition(one.ledger_id, one.entry_id, -1, mask, one.epoch)
+            consumer = self._consumers.get(one.consumer)
+            if one.kind == pb.Outcome.REJECT:
+                await self._reject(consumer, position)
+            elif one.kind == pb.Outcome.ACKNOWLEDGE:
+                acknowledged.append(position)
+            elif consumer is not None:
+                consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
+                self._queue.wake()
+        if acknowledged:
+            result = future_of(partial(self._subscription.acknowledge, acknowledged, None))
+            self._acknowledging.add(result)
+            result.add_done_callback(self._acknowledged)
+        if self._cancelled:
+            self._close_finished()
+
+    def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
+        self._acknowledging.remove(result)
+        if (error := result.result()) is not None and not isinstance(error, InvalidArgument):
+            self._session.end(ConnectionFailed(str(error)))  # the outcomes are sent again
+
+    async def _reject(self, consumer: LinkedConsumer | None, position: MessagePosition) -> None:
+        subscription = self._subscription
+        try:
+            entry = await subscription.entry_of(position)
+        except InvalidArgument:
+            return
+        except MagnetarError as error:
+            self._session.end(error)  # the other broker sends the outcomes again
+            raise
+        if entry is None or position.epoch != subscription.epoch:
+            return
+        if consumer is not None:
+            consumer.session.give_back([position])
+        key, first = (entry.ledger_id, entry.entry_id), entry.first_ordinal
+        sent = subscription.dispatcher.in_flight.get(key)
+        others = sum(part.mask for part in sent.parts) if sent else 0
+        mask = position.batch_mask & ~others & ~subscription.cursor.mask(first, entry.count)
+        subscription.expiry.discard(entry, mask, Reason.REJECTED)
+
+    async def _flushed(self) -> pb.Response:
+        if self._acknowledging:  # those of an earlier owner's messages need a read first
+            await asyncio.wait([*self._acknowledging])
+        await done(partial(self._subscription.acknowledge, (), None))
+        return pb.Response()
+
+    async def _get(self) -> pb.Response:
+        queue, clock, dispatcher = self._queue, self._queue.clock, self._subscription.dispatcher
+        async with self._getting:
+            getter = self._consumers.get(GETTER) or await self._open_consumer(pb.Attach(name="get"))
+            queue.note_use()
+            session, deadline_s = getter.session, clock.monotonic_s() + GET_TIMEOUT_S
+            session.add_permits(1)
+            for _ in range(GET_TURNS):
+                await yield_to_loop()
+            while session.permits and queue.length.messages and not dispatcher.delivered_everything:
+                if clock.monotonic_s() > deadline_s and not dispatcher.problem:
+                    break
+                await clock.sleep(GET_POLL_S)
+            session.permits = 0
+        return pb.Response(messages=queue.length.messages)
+
+    async def _count(self, request: pb.Count) -> pb.Response:
+        if request.is_use:
+            self._queue.note_use()
+        counts = await self._queue.count(request.conditions)
+        return pb.Response(
+            messages=counts.messages,
+            consumers=counts.consumers,
+            dead_letter_problem=counts.dead_letter_problem,
+        )
+
+    async def _purge(self) -> pb.Response:
+        purged = await self._subscription.backlog_expiry.expire_older_than(ALL_AGES_MS)
+        await self._subscription.flushed()
+        return pb.Response(messages=purged)

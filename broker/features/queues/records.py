@@ -1,0 +1,137 @@
+"""The records of a namespace's topology in its internal topic, and of a queue in its own topic."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final
+
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.topic.state.record_fields import Reader, Writer
+
+
+@dataclass(frozen=True, slots=True)
+class LeasesChanged:
+    """Whether any broker may have a lease on the topology."""
+
+    has_leases: bool
+
+
+@dataclass(frozen=True, slots=True)
+class QueueSet:
+    """The queue that a topic is. None means that it has stopped being one."""
+
+    queue: Queue | None
+    owns_topic: bool = False
+    """Whether the topic was unused before, so that it is deleted with the queue."""
+    had_consumer: bool = False
+    has_delivered: bool = False
+
+
+QueueRecord = Change | LeasesChanged | QueueSet
+
+
+class _Kind(IntEnum):
+    EXCHANGE = 97
+    QUEUE = 98
+    BINDING = 99
+    LEASES_CHANGED = 100
+    QUEUE_SET = 101
+    QUEUE_UNSET = 102
+
+
+class QueueStore:
+    """The result of a topic's `QueueRecord`s."""
+
+    __slots__ = ("has_leases", "own", "topology")
+
+    def __init__(self) -> None:
+        self.topology: Topology | None = None
+        self.has_leases = False
+        self.own = QueueSet(None)
+
+    def apply(self, record: QueueRecord) -> None:
+        match record:
+            case Change():
+                self.open_topology().apply(record)
+            case LeasesChanged():
+                self.has_leases = record.has_leases
+            case QueueSet():
+                self.own = record
+
+    def open_topology(self) -> Topology:
+        if self.topology is None:
+            self.topology = Topology()
+        return self.topology
+
+    def snapshot(self) -> Iterator[QueueRecord]:
+        if self.topology is not None:
+            yield from self.topology.snapshot()
+        if self.has_leases:
+            yield LeasesChanged(True)
+        if self.own.queue is not None:
+            yield self.own
+
+
+def write_queue_record(record: QueueRecord) -> Writer:
+    match record:
+        case Change(Exchange() as one):
+            flags = one.durable, one.auto_delete, one.internal
+            out = Writer(_Kind.EXCHANGE).values(one.name, one.type, *flags, one.arguments)
+        case Change(Queue() as queue):
+            out = _write_queue(_Kind.QUEUE, queue)
+        case Change(Binding() as binding):
+            out = Writer(_Kind.BINDING).values(*binding)
+        case LeasesChanged():
+            return Writer(_Kind.LEASES_CHANGED).values(record.has_leases)
+        case QueueSet(Queue() as queue):
+            flags = record.owns_topic, record.had_consumer, record.has_delivered
+            return _write_queue(_Kind.QUEUE_SET, queue).values(*flags)
+        case _:
+            return Writer(_Kind.QUEUE_UNSET)
+    return out.values(record.is_removal)
+
+
+def _write_queue(kind: _Kind, one: Queue) -> Writer:
+    out = Writer(kind).values(one.name, one.durable, one.auto_delete, one.arguments)
+    return out.values(one.holder, one.incarnation, one.generation, one.state)
+
+
+def _flag(data: Reader) -> bool:
+    return bool(data.number())
+
+
+def _read_exchange(data: Reader) -> Exchange:
+    return Exchange(data.text(), data.text(), _flag(data), _flag(data), _flag(data), data.blob())
+
+
+def _read_queue(data: Reader) -> Queue:
+    declared = data.text(), _flag(data), _flag(data), data.blob()
+    return Queue(*declared, data.text(), data.text(), data.number(), QueueState(data.number()))
+
+
+def _read_binding(data: Reader) -> Binding:
+    return Binding(data.text(), data.text(), data.text(), data.blob(), _flag(data))
+
+
+READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
+    _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
+    _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
+    _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
+    _Kind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
+    _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
+    _Kind.QUEUE_UNSET: lambda _data: QueueSet(None),
+}
+
+
+def encode_change(change: Change) -> bytes:
+    """Encode a change for another broker, as it is stored."""
+    return bytes(write_queue_record(change).out)
+
+
+def decode_change(data: bytes) -> Change:
+    change = READERS[data[1]](Reader(data))
+    assert isinstance(change, Change)
+    return change

@@ -1,0 +1,410 @@
+"""The requests for exchanges, queues and bindings. Any broker serves all of them.
+
+A `namespace` has the form tenant/namespace. A `connection` is the id of the client's connection,
+which decides about exclusive queues. Each coroutine may raise Unauthorized, or OperationTimeout if
+an owner does not respond. Those that name an exchange or a queue may raise ResourceNotFound.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from broker.access.control import AccessControl
+from broker.access.reauthorization import Session
+from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.api.requests import NotPermitted, Principal
+from broker.cluster.links.link_pb2 import Conditions, Count
+from broker.features.queues.exchanges.appender import QueueDeleted
+from broker.features.queues.exchanges.follower import update_request
+from broker.features.queues.exchanges.queue_link import QueueLink
+from broker.features.queues.routing.matchers import Condition
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.names import exchange_topic, named_topic, topology_topic
+from broker.features.queues.routing.table import decode_table, encode_table, short_string
+from broker.features.queues.routing.topology import BUILT_IN, Topology
+from broker.features.queues.routing.values import (
+    DELAYED_PREFIX,
+    RESERVED_PREFIX,
+    SUBSCRIPTION,
+    Binding,
+    Change,
+    Exchange,
+    Queue,
+    QueueCounts,
+)
+from broker.service.context import BrokerContext
+from broker.service.parts import BrokerParts
+from broker.topic.on_done import OnDone, done
+from magnetar.abridge import quoted
+from magnetar.errors import (
+    InvalidArgument,
+    MessageTooLarge,
+    OperationTimeout,
+    ResourceNotFound,
+    TopicNotFound,
+)
+from tenants.errors import NamespaceNotFound
+
+MAX_ARGUMENTS_BYTES: Final = 16 << 10
+RETRY_S: Final = 0.01
+GENERATED_PREFIX: Final = "amq.gen-"
+REPLY_TO: Final = "amq.rabbitmq.reply-to"
+REPLY_PREFIX: Final = f"{REPLY_TO}."
+
+
+class ExchangeRequests:
+    def __init__(self, parts: BrokerParts, context: BrokerContext) -> None:
+        self._parts = parts
+        self._access: AccessControl = context.access
+        self._resolver = context.resolver
+        self._clock = context.clock
+        self._random = context.random
+        self._timeout_s = context.settings.exchanges.timeout_s
+        self.router = parts.router
+
+    @asynccontextmanager
+    async def in_time(self) -> AsyncIterator[None]:
+        """Limit the time of requests to owners, and report a deleted queue as not found."""
+        self._parts.membership.check_serving()
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                yield
+        except TimeoutError:
+            raise OperationTimeout(
+                f"an owner did not respond within {self._timeout_s:g} s (setting"
+                " exchanges.timeout_s), and the request may still take effect; try again"
+            ) from None
+        except (QueueDeleted, TopicNotFound) as error:
+            raise ResourceNotFound(str(error)) from None
+
+    async def open_namespace(self, principal: Principal, namespace: str) -> int:
+        """Return the namespace's limit on the size of a message. Raises TopicNotFound."""
+        namespace_resource(namespace)
+        await self._access.check(principal, "cluster.get", Resource())
+        return (await self._resolver.resolve(topology_topic(namespace))).max_message_size_bytes
+
+    async def topology(self, principal: Principal, namespace: str) -> Topology:
+        """Return the current topology. Use it only until the next `await`, and do not change it."""
+        await self._access.check(principal, "exchanges.list", Resource.named(namespace=namespace))
+        return await self.stored_topology(principal, namespace)
+
+    async def stored_topology(self, principal: Principal, namespace: str) -> Topology:
+        """Like `topology`, for a caller that authorizes the parts that it uses."""
+        await self.open_namespace(principal, namespace)
+        try:
+            await self._parts.leaders.describe(topology_topic(namespace))
+        except TopicNotFound:
+            return Topology()
+        async with self.in_time():
+            return await self.router.topology(namespace)
+
+    async def _update(
+        self, namespace: str, change: Change, conditions: Conditions | None = None
+    ) -> int:
+        async with self.in_time():
+            follower = self.router.follower(namespace)
+            return (await follower.call(update_request(change, conditions))).messages
+
+    async def _on_exchange(
+        self, principal: Principal, operation: str, namespace: str, name: str
+    ) -> None:
+        short_string(name)
+        await self._access.check(principal, operation, Resource.of(exchange_topic(namespace, name)))
+
+    async def _on_queue(
+        self, principal: Principal, operation: str, namespace: str, name: str
+    ) -> None:
+        short_string(name)
+        if not name or name.startswith(DELAYED_PREFIX):
+            raise ResourceNotFound(f"no queue {quoted(name)}; declare it first")
+        await self._access.check(principal, operation, queue_resource(namespace, name))
+
+    async def _may_publish(
+        self, principal: Principal, namespace: str, exchange: str, key: str | None
+    ) -> None:
+        if exchange:
+            await self._on_exchange(principal, PRODUCE, namespace, exchange)
+        elif key is not None and key.startswith(REPLY_PREFIX):  # only its requester knows the name
+            await self._on_queue(principal, "queues.get", namespace, key)
+        else:
+            await self._access.check(principal, PRODUCE, publish_resource(namespace, key))
+
+    # --- exchanges
+
+    async def exchange(self, principal: Principal, namespace: str, name: str) -> Exchange:
+        await self._on_exchange(principal, "exchanges.get", namespace, name)
+        async with self.in_time():
+            return (await self.router.topology(namespace)).exchange(name)
+
+    async def declare_exchange(
+        self, principal: Principal, namespace: str, wanted: Exchange
+    ) -> None:
+        """Create an exchange, unless an equal one exists. Raises ResourceExists if it differs."""
+        await self.check_exchange(principal, namespace, wanted)
+        if wanted.name not in BUILT_IN:
+            await self._update(namespace, Change(wanted))
+
+    async def check_exchange(self, principal: Principal, namespace: str, wanted: Exchange) -> None:
+        """Check a declaration's permissions and values."""
+        await self._on_exchange(principal, "exchanges.declare", namespace, wanted.name)
+        _check_arguments(wanted.arguments)
+        _ = wanted.match_type
+        if wanted.alternate is not None:
+            await self._may_publish(principal, namespace, wanted.alternate, None)
+        if wanted.name and wanted.name in BUILT_IN:
+            BUILT_IN[wanted.name].check_same(wanted)
+            return
+        _check_not_reserved("an exchange", wanted.name)
+
+    async def delete_exchange(
+        self, principal: Principal, namespace: str, name: str, *, if_unused: bool = False
+    ) -> None:
+        """Delete an exchange, if it exists, with its bindings and its delayed messages."""
+        for operation in (PRODUCE, "exchanges.delete"):
+            await self._on_exchange(principal, operation, namespace, name)
+        _check_not_reserved("an exchange", name)
+        await self._update(namespace, Change(Exchange(name), True), Conditions(if_unused=if_unused))
+
+    async def bind(
+        self,
+        principal: Principal,
+        namespace: str,
+        binding: Binding,
+        connection: str = "",
+        *,
+        remove: bool = False,
+    ) -> None:
+        """Add or remove a binding. From then on, every broker routes accordingly (Q2)."""
+        binding = await self.check_binding(principal, namespace, binding, remove=remove)
+        async with self.in_time():
+            queue = (await self.router.topology(namespace)).active(binding.destination)
+        if queue is not None and not binding.to_exchange:
+            queue.check_holder(connection)
+        await self._update(namespace, Change(binding, remove))
+
+    async def check_binding(
+        self, principal: Principal, namespace: str, binding: Binding, *, remove: bool = False
+    ) -> Binding:
+        """Check a binding's permissions and values, and return it with normalized arguments."""
+        if not binding.source or (binding.to_exchange and not binding.destination):
+            raise NotPermitted("the default exchange has no bindings; use another exchange")
+        await self._on_exchange(principal, "exchanges.bind", namespace, binding.source)
+        on_destination = self._on_exchange if binding.to_exchange else self._on_queue
+        operation = PRODUCE if binding.to_exchange else CONSUME
+        await on_destination(principal, operation, namespace, binding.destination)
+        short_string(binding.routing_key)
+        _check_arguments(binding.arguments)
+        binding = binding._replace(arguments=encode_table(decode_table(binding.arguments)))
+        if not remove:
+            Condition.parse(binding.arguments)
+        return binding
+
+    # --- queues
+
+    def new_queue_name(self, prefix: str = GENERATED_PREFIX) -> str:
+        return f"{prefix}{self._random.getrandbits(128):032x}"
+
+    async def check_queue(
+        self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False
+    ) -> None:
+        """Check a declaration's permissions and values."""
+        if not is_generated:
+            _check_not_reserved("a queue", wanted.name, GENERATED_PREFIX)
+        await self._on_queue(principal, "queues.declare", namespace, wanted.name)
+        _check_arguments(wanted.arguments)
+        if (exchange := wanted.rules.dead_letter_exchange) is not None:
+            await self._on_queue(principal, CONSUME, namespace, wanted.name)
+            key = wanted.rules.dead_letter_routing_key
+            await self._may_publish(principal, namespace, exchange, key)
+        async with self.in_time():
+            topic = named_topic(namespace, wanted.name)
+            if wanted.is_temporary:
+                return
+            resource = Resource.of(topic)
+            if not await self._access.allows(principal, CONSUME, resource) and (
+                await self._is_plain_topic(namespace, wanted.name)
+            ):
+                await self._access.check(principal, CONSUME, resource)  # it adds a subscription
+            if (await self._resolver.resolve(topic)).auto_create_topics:
+                return
+            if (await self.router.topology(namespace)).active(wanted.name) is None:
+                await self._access.check(principal, "topics.create", resource)
+
+    async def _is_plain_topic(self, namespace: str, name: str) -> bool:
+        """Return whether a topic of this name exists, and is not a queue."""
+        find = partial(self._parts.catalog.find, named_topic(namespace, name))
+        # A queue is listed for longer than it has its topic, so look before and after.
+        return bool(
+            await find()
+            and name not in (await self.router.topology(namespace)).queues
+            and await find()
+        )
+
+    async def declare_queue(
+        self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False
+    ) -> QueueCounts:
+        """Create a queue, unless an equal one exists. Raises ResourceExists or ConsumerBusy."""
+        await self.check_queue(principal, namespace, wanted, is_generated=is_generated)
+        async with self.in_time():
+            if wanted.is_temporary:
+                wanted = replace(wanted, incarnation=self._parts.membership.me().incarnation)
+            while True:  # an equal queue may turn out to be deleted, or to have ended
+                try:
+                    return await self._declare(namespace, wanted)
+                except NamespaceNotFound:
+                    raise
+                except (QueueDeleted, TopicNotFound):
+                    await self._clock.sleep(RETRY_S)
+
+    async def _declare(self, namespace: str, wanted: Queue) -> QueueCounts:
+        follower = self.router.follower(namespace)
+        if (found := (await follower.topology()).active(wanted.name)) and found.incarnation:
+            await self.router.link(namespace, found).count(Count())  # its broker may have died
+        await follower.call(update_request(Change(wanted)))
+        if (found := (await follower.topology()).active(wanted.name)) is None:
+            raise QueueDeleted(wanted.name)
+        return await self.router.link(namespace, found).count(Count(is_use=True))
+
+    async def link(
+        self, principal: Principal, operation: str, namespace: str, name: str, connection: str = ""
+    ) -> QueueLink:
+        """Return the link to a queue. Raises QueueLocked if it belongs to another connection."""
+        await self._on_queue(principal, _for_queue(name, operation), namespace, name)
+        async with self.in_time():
+            queue = (await self.router.topology(namespace)).queue(name)
+        if not (name.startswith(REPLY_PREFIX) and operation == "queues.get"):
+            queue.check_holder(connection)
+        return self.router.link(namespace, queue)
+
+    def keep_authorized(
+        self, principal: Principal, namespace: str, name: str, use: Session
+    ) -> None:
+        """End a consumer when it loses its permission or its credentials."""
+        operation, resource = _for_queue(name, CONSUME), queue_resource(namespace, name)
+        self._parts.reauthorizer.add(principal, operation, resource, use)
+
+    async def count(
+        self, principal: Principal, namespace: str, name: str, connection: str = ""
+    ) -> QueueCounts:
+        link = await self.link(principal, "queues.get", namespace, name, connection)
+        async with self.in_time():
+            return await link.count(Count(is_use=bool(connection)))
+
+    async def inspect(self, principal: Principal, namespace: str, queue: Queue) -> QueueCounts:
+        """Count any queue, even an exclusive one. This is no use of it, so it may still expire."""
+        await self._on_queue(principal, "queues.get", namespace, queue.name)
+        async with self.in_time():
+            return await self.router.link(namespace, queue).count(Count())
+
+    async def purge(
+        self, principal: Principal, namespace: str, name: str, connection: str = ""
+    ) -> int:
+        link = await self.link(principal, "queues.purge", namespace, name, connection)
+        async with self.in_time():
+            return await link.purge()
+
+    async def delete_queue(
+        self,
+        principal: Principal,
+        namespace: str,
+        name: str,
+        connection: str = "",
+        *,
+        if_unused: bool = False,
+        if_empty: bool = False,
+    ) -> int:
+        """Delete a queue, if it exists. Return the number of its messages. Raises ResourceInUse."""
+        await self._on_queue(principal, "queues.delete", namespace, name)
+        change = Change(Queue(name, holder=connection), is_removal=True)
+        conditions = Conditions(if_unused=if_unused, if_empty=if_empty)
+        return await self._update(namespace, change, conditions)
+
+    def release(self, namespace: str, connection: str, name: str, on_done: OnDone) -> None:
+        """Delete a queue if it is exclusive to this connection, which has ended."""
+        change = Change(Queue(name, holder=connection), is_removal=True)
+        request = update_request(change, Conditions(if_held=True))
+        self.router.follower(namespace).request(request, lambda _response: on_done(None))
+
+    # --- publishing
+
+    async def check_publish(self, principal: Principal, namespace: str, message: Message) -> None:
+        """Raise Unauthorized unless the caller may publish a message with these names."""
+        for key in message.routing_keys if not message.exchange else [""]:
+            await self._may_publish(principal, namespace, message.exchange, key)
+
+    def can_route(self, namespace: str) -> bool:
+        """Return whether `route` would not wait."""
+        return not self.router.is_full and self.router.follower(namespace).current is not None
+
+    async def route(self, namespace: str, message: Message) -> list[Queue]:
+        """Return the queues of a message. While the topology may be outdated, wait (Q1)."""
+        if self.router.is_full:
+            await self.router.until_room()
+        topology = await self.router.topology(namespace)
+        if topology.exchange(message.exchange).internal:
+            raise NotPermitted(
+                f"exchange {quoted(message.exchange)} is internal; use one that is bound to it"
+            )
+        queues = topology.route(message.exchange, message)
+        self.router.counters.routed += bool(queues)
+        self.router.counters.unroutable += not queues
+        return queues
+
+    def store(self, namespace: str, queues: list[Queue], message: Message, on_done: OnDone) -> None:
+        """Call `on_done` when all queues have the message on disk, or one has refused it."""
+        self.router.publish(namespace, queues, message, on_done)
+
+    async def publish(self, principal: Principal, namespace: str, message: Message) -> list[Queue]:
+        """Publish one message, and return the queues that have stored it."""
+        short_string(message.routing_key)
+        await self.check_publish(principal, namespace, message)
+        check_size(len(message.body), await self.open_namespace(principal, namespace))
+        async with self.in_time():
+            if queues := await self.route(namespace, message):
+                await done(lambda on_done: self.store(namespace, queues, message, on_done))
+        return queues
+
+
+def check_size(size_bytes: int, max_bytes: int) -> None:
+    if size_bytes > max_bytes:
+        raise MessageTooLarge(
+            f"the message is too large: it has {size_bytes:,} bytes; the namespace accepts"
+            f" {max_bytes:,} (policy max_message_size_bytes)"
+        )
+
+
+def publish_resource(namespace: str, key: str | None) -> Resource:
+    """The default exchange needs the permission for the queue, or for all if there is no key."""
+    return Resource.of(named_topic(namespace, key)) if key else Resource.named(namespace=namespace)
+
+
+def queue_resource(namespace: str, queue: str) -> Resource:
+    """All queues for direct replies have one name in grants."""
+    name = REPLY_TO if queue.startswith(REPLY_PREFIX) else queue
+    return Resource.of(named_topic(namespace, name), SUBSCRIPTION)
+
+
+def _for_queue(queue: str, operation: str) -> str:
+    """A producer may consume the direct replies to its requests."""
+    return "queues.get" if queue.startswith(REPLY_PREFIX) else operation
+
+
+def _check_arguments(arguments: bytes) -> None:
+    if len(arguments) > MAX_ARGUMENTS_BYTES:
+        raise InvalidArgument(
+            f"the arguments have {len(arguments):,} bytes; the limit is {MAX_ARGUMENTS_BYTES:,}"
+        )
+    decode_table(arguments)
+
+
+def _check_not_reserved(what: str, name: str, *allowed: str) -> None:
+    if not name or (name.startswith(RESERVED_PREFIX) and not name.startswith(allowed)):
+        raise NotPermitted(
+            f"{quoted(name)} is a reserved name for {what}; use one that is not empty and does not"
+            f" begin with {RESERVED_PREFIX!r}"
+        )

@@ -1,0 +1,67 @@
+"""Turns a message into a dead letter, with the headers that RabbitMQ gives it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Any
+
+from broker.features.queues.routing.message import (
+    Message,
+    Property,
+    join_properties,
+    parse_properties,
+)
+from broker.features.queues.routing.table import Table, Timestamp
+
+
+class Reason(StrEnum):
+    REJECTED = "rejected"
+    EXPIRED = "expired"
+    MAX_LENGTH = "maxlen"
+    DELIVERY_LIMIT = "delivery_limit"
+
+
+def dead_letter(
+    message: Message, queue: str, reason: Reason, now_ms: int, exchange: str, key: str | None
+) -> Message:
+    """Return the message to publish to the dead-letter exchange. `key` replaces its keys."""
+    fields, headers = dict(message.properties.fields), message.properties.headers
+    death: Table = {
+        "count": 1,
+        "exchange": message.exchange,
+        "queue": queue,
+        "reason": reason.value,
+        "routing-keys": message.routing_keys,
+        "time": Timestamp(now_ms // 1000),
+    }
+    if (expiration := fields.pop(Property.EXPIRATION, None)) is not None:
+        death["original-expiration"] = expiration.decode()
+    others = []
+    for one in _deaths(message):
+        if (one.get("queue"), one.get("reason")) != (queue, reason):
+            others.append(one)
+        elif isinstance(count := one.get("count"), int):
+            death = one | {"count": min(count + 1, 1 << 62)}
+    changed: dict[str, Any] = {"x-death": [death, *others]}
+    for which in ("last",) if "x-first-death-queue" in headers else ("first", "last"):
+        changed[f"x-{which}-death-exchange"] = message.exchange
+        changed[f"x-{which}-death-queue"] = queue
+        changed[f"x-{which}-death-reason"] = reason.value
+    removed = () if key is None else ("CC",)
+    properties = parse_properties(join_properties(fields)).with_headers(changed, *removed)
+    return Message(exchange, message.routing_key if key is None else key, properties, message.body)
+
+
+def is_cycle(letter: Message, target: str) -> bool:
+    """Return whether a dead letter was in this queue, and no consumer has rejected it since."""
+    for one in _deaths(letter):
+        if one.get("reason") in (Reason.REJECTED, Reason.DELIVERY_LIMIT):
+            return False
+        if one.get("queue") == target:
+            return True
+    return False
+
+
+def _deaths(message: Message) -> list[Table]:
+    found = message.properties.headers.get("x-death")
+    return [one for one in found if isinstance(one, dict)] if isinstance(found, list) else []

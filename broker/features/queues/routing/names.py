@@ -1,0 +1,59 @@
+"""Maps the names of queues and exchanges, which may have any character, to topics."""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha256
+from typing import Final
+
+from broker.api.internal_topics import EXCHANGE_PREFIX, TEMPORARY_PREFIX, TOPOLOGY_TOPIC
+from broker.features.queues.routing.values import DELAYED_PREFIX, Queue
+from magnetar.topic import MAX_NAME_BYTES, TopicName
+
+_RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
+
+
+def topology_topic(namespace: str) -> TopicName:
+    return _topic(namespace, TOPOLOGY_TOPIC)
+
+
+def exchange_topic(namespace: str, name: str) -> TopicName:
+    """Return the topic that stands for an exchange in grants, and has its delayed messages."""
+    return _topic(namespace, EXCHANGE_PREFIX + _escaped(name))
+
+
+def named_topic(namespace: str, name: str) -> TopicName:
+    """Return the topic of a queue on the bookies. It stands for any queue in grants."""
+    if name.startswith(DELAYED_PREFIX):
+        return exchange_topic(namespace, name.removeprefix(DELAYED_PREFIX))
+    return _topic(namespace, _escaped(name))
+
+
+def queue_topic(namespace: str, queue: Queue) -> TopicName:
+    if not queue.incarnation:
+        return named_topic(namespace, queue.name)
+    local = f"{TEMPORARY_PREFIX}{queue.incarnation}-{queue.generation}-{_escaped(queue.name)}"
+    return _topic(namespace, local, persistent=False)
+
+
+def is_temporary_at(topic: str, incarnation: str) -> bool:
+    """Return whether this is the topic of a queue in the memory of that broker."""
+    return f"/{TEMPORARY_PREFIX}{incarnation}-" in topic
+
+
+def _topic(namespace: str, local: str, *, persistent: bool = True) -> TopicName:
+    if len(encoded := local.encode()) > MAX_NAME_BYTES:
+        local = f"{encoded[:200].decode(errors='ignore')}%%{sha256(encoded).hexdigest()[:32]}"
+    tenant, _, name = namespace.partition("/")
+    return TopicName(persistent, tenant, name, local)
+
+
+def _escaped(name: str) -> str:
+    name = _RESERVED.sub(lambda found: _percent(found[0]), name)
+    return (
+        name if name.isprintable() else "".join(x if x.isprintable() else _percent(x) for x in name)
+    )
+
+
+def _percent(character: str) -> str:
+    return "".join(f"%{byte:02X}" for byte in character.encode())

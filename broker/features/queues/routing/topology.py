@@ -1,0 +1,145 @@
+"""The exchanges, queues and bindings of one namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from broker.features.queues.routing.matchers import MATCHERS, Bindings, Matcher
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.values import (
+    DELAYED_PREFIX,
+    DELAYED_TYPE,
+    Binding,
+    Change,
+    Exchange,
+    MatchType,
+    Queue,
+    QueueState,
+)
+from magnetar.abridge import quoted
+from magnetar.errors import ResourceNotFound
+
+BUILT_IN: Final = {
+    one.name: one
+    for one in (
+        Exchange(""),
+        Exchange("amq.match", MatchType.HEADERS),
+        *(Exchange(f"amq.{kind}", kind) for kind in MatchType),
+    )
+}
+"""The exchanges of every namespace. The one without a name routes to the queue that a key names."""
+
+
+class Topology:
+    """`queues` also has those that are being created or deleted, which get no messages."""
+
+    def __init__(self) -> None:
+        self.exchanges = dict(BUILT_IN)
+        self.queues: dict[str, Queue] = {}
+        self._from: dict[str, Matcher] = {}
+        self._to: dict[tuple[bool, str], Bindings] = {}
+        self._bindings = 0
+
+    def __len__(self) -> int:
+        return len(self.exchanges) - len(BUILT_IN) + len(self.queues) + self._bindings
+
+    def exchange(self, name: str) -> Exchange:
+        if (found := self.exchanges.get(name)) is None:
+            raise ResourceNotFound(f"no exchange {quoted(name)}; declare it first")
+        return found
+
+    def queue(self, name: str) -> Queue:
+        if (found := self.active(name)) is None:
+            raise ResourceNotFound(f"no queue {quoted(name)}; declare it first")
+        return found
+
+    def active(self, name: str) -> Queue | None:
+        found = self.queues.get(name)
+        if found is None or found.state is not QueueState.ACTIVE or found.holds_delayed:
+            return None
+        return found
+
+    def bindings_from(self, exchange: str) -> Bindings:
+        return matcher.bindings if (matcher := self._from.get(exchange)) else {}
+
+    def bindings_to(self, name: str, *, is_exchange: bool = False) -> Bindings:
+        return self._to.get((is_exchange, name), {})
+
+    def bindings(self) -> Iterator[Binding]:
+        return (one for matcher in self._from.values() for one in matcher.bindings)
+
+    def snapshot(self) -> list[Change]:
+        declared = [one for one in self.exchanges.values() if one.name not in BUILT_IN]
+        return [
+            *map(Change, declared),
+            *map(Change, self.queues.values()),
+            *map(Change, self.bindings()),
+        ]
+
+    def apply(self, change: Change) -> None:
+        match change.item:
+            case Binding() as binding:
+                (self._unbind if change.is_removal else self._bind)(binding)
+            case Exchange(name) if change.is_removal:
+                for one in self.bindings_from(name) | self.bindings_to(name, is_exchange=True):
+                    self._unbind(one)
+                self.exchanges.pop(name, None)
+            case Exchange(name) as exchange:
+                self.exchanges[name] = exchange
+            case Queue(name) as queue:
+                self.queues[name] = queue
+                if change.is_removal or queue.state is QueueState.DELETING:
+                    for one in [*self.bindings_to(name)]:
+                        self._unbind(one)
+                if change.is_removal:
+                    del self.queues[name]
+
+    def _bind(self, binding: Binding) -> None:
+        if binding.source not in self._from:
+            self._from[binding.source] = MATCHERS[self.exchanges[binding.source].match_type]()
+        if binding not in self._from[binding.source].bindings:
+            self._from[binding.source].add(binding)
+            self._to.setdefault((binding.to_exchange, binding.destination), {})[binding] = None
+            self._bindings += 1
+
+    def _unbind(self, binding: Binding) -> None:
+        if binding in self.bindings_from(binding.source):
+            self._from[binding.source].remove(binding)
+            del self._to[key := (binding.to_exchange, binding.destination)][binding]
+            self._bindings -= 1
+            if not self._from[binding.source].bindings:
+                del self._from[binding.source]
+            if not self._to[key]:
+                del self._to[key]
+
+    def route(self, exchange: str, message: Message, *, is_due: bool = False) -> list[Queue]:
+        """Return each queue that gets the message, once.
+
+        A delayed exchange routes to its queue of delayed messages, unless the message `is_due`.
+        """
+        keys, headers = message.routing_keys, message.properties.headers
+        found: dict[str, Queue | None] = {}
+        visited, remaining = {exchange}, [exchange]
+        while remaining:
+            if (current := self.exchanges.get(remaining.pop())) is None:
+                continue
+            if not current.name:
+                for key in keys:
+                    found[key] = self.active(key)
+                continue
+            if current.type == DELAYED_TYPE and not is_due and message.delay_ms:
+                name = DELAYED_PREFIX + current.name
+                found[name] = self.queues.get(name)
+                continue
+            matcher = self._from.get(current.name)
+            matched = [*matcher.match(keys, headers)] if matcher else []
+            following = [] if matched or current.alternate is None else [current.alternate]
+            for one in matched:
+                if one.to_exchange:
+                    following.append(one.destination)
+                else:
+                    found[one.destination] = self.queues[one.destination]
+            remaining += [one for one in dict.fromkeys(following) if one not in visited]
+            visited.update(following)
+        return [one for one in found.values() if one is not None]

@@ -1,0 +1,230 @@
+"""Exchanges, queues and bindings. Their `arguments` are encoded tables."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from enum import IntEnum, StrEnum
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from broker.features.queues.routing.message import MAX_TTL_MS
+from broker.features.queues.routing.table import Table, decode_table, short_string
+from magnetar.abridge import quoted
+from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported, ResourceExists
+
+SUBSCRIPTION: Final = "queue"
+"""The subscription of a queue's topic."""
+RESERVED_PREFIX: Final = "amq."
+DELAYED_PREFIX: Final = "amq.delayed."
+"""The queue with this prefix and an exchange's name has the exchange's delayed messages."""
+DELAYED_TYPE: Final = "x-delayed-message"
+MAX_NUMBER: Final = (1 << 63) - 1
+
+
+class QueueLocked(ConsumerBusy):
+    """A queue is exclusive to another connection."""
+
+
+class MatchType(StrEnum):
+    DIRECT = "direct"
+    FANOUT = "fanout"
+    TOPIC = "topic"
+    HEADERS = "headers"
+
+
+@dataclass(frozen=True)
+class Exchange:
+    name: str
+    type: str = MatchType.DIRECT
+    durable: bool = True
+    auto_delete: bool = False
+    internal: bool = False
+    arguments: bytes = b""
+
+    @cached_property
+    def match_type(self) -> MatchType:
+        """Raises NotSupported for an unknown type, and InvalidArgument."""
+        types = ", ".join(MatchType)
+        if self.type == DELAYED_TYPE:
+            if (found := decode_table(self.arguments).get("x-delayed-type")) not in [*MatchType]:
+                raise InvalidArgument(f"a delayed exchange needs x-delayed-type, one of {types}")
+            return MatchType(str(found))
+        if self.type not in [*MatchType]:
+            raise NotSupported(
+                f"unknown exchange type {quoted(self.type)}; use {types} or {DELAYED_TYPE}"
+            )
+        return MatchType(self.type)
+
+    @cached_property
+    def alternate(self) -> str | None:
+        """The exchange for the messages that match no binding. Raises InvalidArgument."""
+        return _text(decode_table(self.arguments), "alternate-exchange")
+
+    def check_same(self, wanted: Exchange) -> None:
+        """Raise ResourceExists unless a declaration agrees with this exchange."""
+        for name in ("type", "durable", "auto_delete", "internal", "match_type", "alternate"):
+            _check_same(f"exchange {quoted(self.name)}", name, self, wanted)
+
+
+@dataclass(frozen=True, slots=True)
+class QueueRules:
+    """The arguments that change a queue's behaviour. None means that one is not set."""
+
+    message_ttl: int | None = None
+    expires: int | None = None
+    dead_letter_exchange: str | None = None
+    dead_letter_routing_key: str | None = None
+    max_length: int | None = None
+    max_length_bytes: int | None = None
+    overflow: str = "drop-head"
+    max_priority: int | None = None
+    delivery_limit: int | None = None
+    single_active_consumer: bool = False
+    queue_type: str = "classic"
+
+    @classmethod
+    def parse(cls, table: Table) -> QueueRules:
+        """Ignore unknown arguments. Raises InvalidArgument."""
+        exchange = _text(table, "x-dead-letter-exchange")
+        if (key := _text(table, "x-dead-letter-routing-key")) is not None and exchange is None:
+            raise InvalidArgument("x-dead-letter-routing-key needs x-dead-letter-exchange")
+        if not isinstance(is_single := table.get("x-single-active-consumer", False), bool):
+            raise InvalidArgument("x-single-active-consumer must be true or false")
+        limit = _number(table, "x-delivery-limit", -1, (1 << 31) - 2)
+        return cls(
+            _number(table, "x-message-ttl", 0, MAX_TTL_MS),
+            _number(table, "x-expires", 1, MAX_TTL_MS),
+            exchange,
+            key,
+            _number(table, "x-max-length", 0, MAX_NUMBER),
+            _number(table, "x-max-length-bytes", 0, MAX_NUMBER),
+            _choice(table, "x-overflow", "drop-head", "reject-publish"),
+            _number(table, "x-max-priority", 0, 255),
+            None if limit == -1 else limit,
+            is_single,
+            _choice(table, "x-queue-type", "classic", "quorum"),
+        )
+
+    @property
+    def rejects_publishes(self) -> bool:
+        return self.overflow == "reject-publish"
+
+
+class QueueState(IntEnum):
+    ACTIVE = 0
+    CREATING = 1
+    DELETING = 2
+
+
+@dataclass(frozen=True)
+class Queue:
+    name: str
+    durable: bool = True
+    auto_delete: bool = False
+    arguments: bytes = b""
+    holder: str = ""
+    """The id of the connection to which the queue is exclusive, if any."""
+    incarnation: str = ""
+    """The broker that keeps the queue in memory. It is empty for a queue on the bookies."""
+    generation: int = 0
+    """Distinguishes this queue from an earlier one with the same name."""
+    state: QueueState = QueueState.ACTIVE
+
+    @cached_property
+    def rules(self) -> QueueRules:
+        return QueueRules.parse(decode_table(self.arguments))
+
+    @property
+    def is_temporary(self) -> bool:
+        return bool(self.holder) or (self.auto_delete and not self.durable)
+
+    @property
+    def holds_delayed(self) -> bool:
+        return self.name.startswith(DELAYED_PREFIX)
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether the queue may have work while it has no clients."""
+        rules = self.rules
+        return self.auto_delete or (rules.expires, rules.dead_letter_exchange) != (None, None)
+
+    def check_holder(self, connection: str) -> None:
+        if self.holder and self.holder != connection:
+            raise QueueLocked(f"queue {quoted(self.name)} is exclusive to another connection")
+
+    def check_same(self, wanted: Queue) -> None:
+        """Raise QueueLocked or ResourceExists unless a declaration agrees with this queue."""
+        what = f"queue {quoted(self.name)}"
+        self.check_holder(wanted.holder)
+        if wanted.holder and not self.holder:
+            raise QueueLocked(f"{what} exists, and is not exclusive; use another name")
+        for name in ("auto_delete",) if self.holder else ("auto_delete", "durable"):
+            _check_same(what, name, self, wanted)
+        for one in fields(QueueRules):
+            _check_same(what, one.name, self.rules, wanted.rules, is_argument=True)
+
+
+class Binding(NamedTuple):
+    source: str
+    destination: str
+    routing_key: str = ""
+    arguments: bytes = b""
+    """They are part of the binding's identity, so they must come from `encode_table`."""
+    to_exchange: bool = False
+
+
+Item = Exchange | Queue | Binding
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """Adds, replaces or removes an item. Removing an exchange or a queue removes its bindings."""
+
+    item: Item
+    is_removal: bool = False
+
+
+class QueueCounts(NamedTuple):
+    messages: int = 0
+    """Without those that consumers have received and not yet acknowledged."""
+    consumers: int = 0
+    dead_letter_problem: str = ""
+
+
+def _check_same(
+    what: str, name: str, found: object, wanted: object, *, is_argument: bool = False
+) -> None:
+    if (existing := getattr(found, name)) != (given := getattr(wanted, name)):
+        shown = f"x-{name.replace('_', '-')}" if is_argument else name
+        raise ResourceExists(
+            f"inequivalent arg '{shown}' for {what}: received '{given}', but current is"
+            f" '{existing}'; use the same value, or delete it first"
+        )
+
+
+def _text(table: Table, name: str) -> str | None:
+    if (value := table.get(name)) is None:
+        return None
+    if not isinstance(value, str):
+        raise InvalidArgument(f"invalid argument {name}: {quoted(value)}; give text")
+    short_string(value)
+    return value
+
+
+def _choice(table: Table, name: str, *choices: str) -> str:
+    if (value := _text(table, name) or choices[0]) not in choices:
+        raise InvalidArgument(
+            f"invalid argument {name}: {quoted(value)}; use {' or '.join(choices)}"
+        )
+    return value
+
+
+def _number(table: Table, name: str, minimum: int, maximum: int) -> int | None:
+    if (value := table.get(name)) is None:
+        return None
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise InvalidArgument(
+            f"invalid argument {name}: {quoted(value)}; give a whole number from {minimum} to"
+            f" {maximum:,}"
+        )
+    return value

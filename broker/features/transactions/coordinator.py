@@ -1,0 +1,310 @@
+"""Runs the transactions of one internal topic, and stores them in its state ledger."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final, Protocol
+
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.api.transactions import (
+    Action,
+    Status,
+    Step,
+    StepResult,
+    StillEnding,
+    TransactionInfo,
+    Use,
+    shown,
+)
+from broker.features.transactions.context import TransactionContext
+from broker.features.transactions.store import TransactionStore, Unfinished, added
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone, done
+from broker.topic.state.state_records import StateRecord
+from broker.topic.state.transaction_records import (
+    CoordinatorRecord,
+    TransactionBegun,
+    TransactionDecided,
+    TransactionFinished,
+    UseAdded,
+)
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    NotSupported,
+    ProducerFenced,
+    ResourceNotFound,
+    TopicNotFound,
+    TransactionAborted,
+    TransactionError,
+    TransactionNotFound,
+)
+from magnetar.topic import TopicName
+
+WAIT_S: Final = 3.0
+"""How long a request waits for participants whose owners do not respond."""
+FIRST_RETRY_S: Final = 0.02
+MAX_RETRY_S: Final = 1.0
+NO_SUCH_TOPIC: Final = (TopicNotFound, ResourceNotFound, InvalidArgument, NotSupported)
+"""The errors of a topic that was deleted, and perhaps created again in another shape."""
+
+_REFUSALS: Final = (TransactionError, ProducerFenced, InvalidArgument, StillEnding)
+_log = logging.getLogger(__name__)
+
+
+class CoordinatorHost(Protocol):
+    """The members of `Topic` that `TransactionCoordinator` uses."""
+
+    log: TopicLog
+
+    @property
+    def name(self) -> str: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    def touch(self) -> None: ...
+
+    async def write_checkpoint(self) -> None: ...
+
+
+class TransactionCoordinator:
+    """Methods return once their result is durable, and raise NotOwner if the topic is closing."""
+
+    def __init__(
+        self,
+        host: CoordinatorHost,
+        store: TransactionStore,
+        write: Callable[[StateRecord, OnDone], None],
+        context: TransactionContext,
+    ) -> None:
+        self._host = host
+        self.restored_ms = host.log.gaps.restored_ms
+        self.store = store
+        self.context = context
+        self._write_record = write
+        self._timers: dict[int, asyncio.TimerHandle] = {}
+        self._finishing: dict[int, asyncio.Task[None]] = {}
+        store.forget_outcomes(context.limits.max_outcomes)
+        for one in store.unfinished.values():
+            if one.status is Status.OPEN:
+                self._start_timer(one)
+            else:
+                self._start_finishing(one)
+
+    @asynccontextmanager
+    async def request(self) -> AsyncIterator[None]:
+        """Handle a request. Only the topic's true owner refuses one (X3)."""
+        self._host.refuse_if_closing()
+        self._host.touch()
+        try:
+            yield
+        except _REFUSALS:
+            await self.confirm()
+            raise
+
+    async def confirm(self) -> None:
+        """Wait until all records so far are durable. This fails if the topic has a new owner."""
+        await self._host.write_checkpoint()
+
+    def write(self, records: Sequence[CoordinatorRecord], on_done: OnDone = lambda _: None) -> None:
+        for record in records:  # all at once, because a snapshot replaces the earlier records
+            self.store.apply(record)
+            self._write_record(record, on_done if record is records[-1] else lambda _error: None)
+
+    # --- transactions without a transactional id
+
+    async def begin(self, role: str, timeout_ms: int) -> int:
+        async with self.request():
+            self.check_timeout(timeout_ms)
+            begun = self.start(TransactionInfo(role=role, timeout_ms=timeout_ms))
+            await self.confirm()
+            return begun.info.transaction_id
+
+    async def add(
+        self, transaction_id: int, role: str, topics: Sequence[str], uses: Sequence[Use] = ()
+    ) -> None:
+        async with self.request():
+            await self.join(self._find(transaction_id, role), topics, uses)
+
+    async def describe(self, transaction_id: int) -> StepResult:
+        async with self.request():
+            if (found := self.store.unfinished.get(transaction_id)) is None:
+                raise TransactionNotFound(f"{shown(transaction_id)} has ended, or is unknown")
+            info = found.info
+            result = StepResult(
+                transaction_id, found.status, info.begun_ms, info.timeout_ms, [*found.uses]
+            )
+            await self.confirm()
+            return result
+
+    async def end(self, transaction_id: int, role: str, status: Status) -> None:
+        """Raises TransactionAborted or InvalidArgument if it has ended the other way."""
+        async with self.request():
+            await self.decide_and_wait(self._find(transaction_id, role), status)
+
+    def _find(self, transaction_id: int, role: str) -> Unfinished:
+        found = self.store.unfinished.get(transaction_id)
+        if found is not None and found.info.role == role and not found.info.transactional_id:
+            return found
+        if (status := self.store.outcomes.get(transaction_id)) is not None:
+            return Unfinished(TransactionInfo(transaction_id), status=status)
+        raise TransactionNotFound(
+            f"{shown(transaction_id)} is unknown: another role or cluster began it, or it ended too"
+            " long ago (setting transactions.max_outcomes)"
+        )
+
+    # --- all transactions
+
+    def check_timeout(self, timeout_ms: int) -> None:
+        check_timeout(timeout_ms, self.context.limits.max_timeout_ms)
+
+    def start(self, info: TransactionInfo) -> Unfinished:
+        """Open a transaction. Its id is random, so a restored backup cannot repeat it."""
+        store, context = self.store, self.context
+        if len(store.unfinished) >= context.limits.max_open:
+            raise InvalidArgument(
+                f"limit of open transactions reached ({context.limits.max_open:,} per coordinator;"
+                " setting transactions.max_open)"
+            )
+        now_ms, count = context.clock.wall_ms(), len(TRANSACTION_TOPICS)
+        number = (context.random.getrandbits(58) ^ now_ms) + 1
+        index = TRANSACTION_TOPICS.index(TopicName.parse(self._host.name).base.local)
+        info = info._replace(
+            transaction_id=number * count + index,
+            coordinator=self._host.name,
+            begun_ms=max(now_ms, store.time_ms + 1) if info.transactional_id else now_ms,
+        )
+        self.write([TransactionBegun(info)])
+        self._start_timer(begun := store.unfinished[info.transaction_id])
+        return begun
+
+    def check_size(self, topics: int) -> None:
+        if topics > (limit := self.context.limits.max_partitions):
+            raise InvalidArgument(
+                f"a transaction cannot have {topics:,} topics and partitions; the limit is"
+                f" {limit:,} (setting transactions.max_partitions)"
+            )
+
+    async def join(
+        self, transaction: Unfinished, topics: Sequence[str], uses: Sequence[Use] = ()
+    ) -> None:
+        """Store participants, and only then open the transaction at each of them (X1)."""
+        _check_status(transaction, Status.OPEN)
+        new = [one for one in dict.fromkeys(topics) if one not in transaction.participants]
+        self.check_size(len(transaction.participants) + len(new))
+        number = transaction.info.transaction_id
+        noted = [
+            UseAdded(number, one) for one in dict.fromkeys(uses) if one not in transaction.uses
+        ]
+        self.check_size(len(transaction.uses) + len(noted))
+        records: list[CoordinatorRecord] = [*added(number, new), *noted]
+        await (done(partial(self.write, records)) if records else self.confirm())
+        results = await self.context.route(Step(Action.JOIN, transaction.info), topics)
+        _check_status(transaction, Status.OPEN)
+        for result in results.values():
+            if isinstance(result, MagnetarError):
+                raise result
+
+    async def decide_and_wait(self, transaction: Unfinished, status: Status) -> None:
+        if transaction.status is Status.OPEN:
+            self.decide(transaction, status)
+        _check_status(transaction, status)
+        if not await self.finished(transaction):
+            await self.confirm()
+
+    def decide(self, transaction: Unfinished, status: Status) -> None:
+        transaction_id, counters = transaction.info.transaction_id, self.context.counters
+        self._timers.pop(transaction_id).cancel()
+        self.write([TransactionDecided(transaction_id, status)])
+        counters.committed += status is Status.COMMITTED
+        counters.aborted += status is Status.ABORTED
+        self._start_finishing(transaction)
+
+    async def finished(self, transaction: Unfinished) -> bool:
+        """Wait a short time for all participants to store the decision, and return if they have."""
+        if (task := self._finishing.get(transaction.info.transaction_id)) is not None:
+            await asyncio.wait([task], timeout=WAIT_S)
+        self._host.refuse_if_closing()
+        return transaction.info.transaction_id not in self.store.unfinished
+
+    async def status_of(self, transaction_id: int) -> Status:
+        """Answer a participant. A transaction that is not stored here counts as aborted (X3)."""
+        self._host.refuse_if_closing()
+        found = self.store.unfinished.get(transaction_id)
+        status = found.status if found else self.store.outcomes.get(transaction_id, Status.ABORTED)
+        if status is not Status.OPEN:
+            await self.confirm()
+        return status
+
+    def _start_timer(self, transaction: Unfinished) -> None:
+        info = transaction.info
+        age_ms = min(max(self.context.clock.wall_ms() - info.begun_ms, 0), info.timeout_ms)
+        self._timers[info.transaction_id] = asyncio.get_running_loop().call_later(
+            (info.timeout_ms - age_ms) / 1000, self._time_out, transaction
+        )
+
+    def _time_out(self, transaction: Unfinished) -> None:
+        info = transaction.info
+        _log.info("%s: %s has timed out", self._host.name, shown(info.transaction_id))
+        self.context.counters.timed_out += 1
+        if fenced := self.store.fenced(info):  # or its next request would begin a new transaction
+            self.write([fenced])
+        self.decide(transaction, Status.ABORTED)
+
+    def _start_finishing(self, transaction: Unfinished) -> None:
+        self._finishing[transaction.info.transaction_id] = asyncio.get_running_loop().create_task(
+            self._finish(transaction), name="finish a transaction"
+        )
+
+    async def _finish(self, transaction: Unfinished) -> None:
+        transaction_id = transaction.info.transaction_id
+        try:
+            with suppress(MagnetarError):  # the topic is closing, and its next owner continues
+                await self.confirm()  # participants learn only a durable decision (X3)
+                await self._tell_participants(transaction)
+                self.write([TransactionFinished(transaction_id, transaction.status)])
+                self.store.forget_outcomes(self.context.limits.max_outcomes)
+        finally:
+            del self._finishing[transaction_id]
+
+    async def _tell_participants(self, transaction: Unfinished) -> None:
+        action = Action.APPLY if transaction.status is Status.COMMITTED else Action.DISCARD
+        left, missing, retry_s = [*transaction.participants], set[str](), FIRST_RETRY_S
+        while True:
+            results = await self.context.route(Step(action, transaction.info), left)
+            # A topic must be missing twice, because a broker's view of the metadata can lag.
+            before, missing = missing, {x for x in left if isinstance(results[x], NO_SUCH_TOPIC)}
+            gone = before & missing
+            left = [x for x in left if isinstance(results[x], MagnetarError) and x not in gone]
+            if not left:
+                return
+            retry_s = MAX_RETRY_S if missing else retry_s
+            await self.context.clock.sleep(retry_s)
+            retry_s = min(2 * retry_s, MAX_RETRY_S)
+            self._host.refuse_if_closing()
+
+    def close(self) -> None:
+        for timer in self._timers.values():
+            timer.cancel()
+        for task in self._finishing.values():
+            task.cancel()
+
+
+def check_timeout(timeout_ms: int, limit_ms: int) -> None:
+    if not 0 < timeout_ms <= limit_ms:
+        raise InvalidArgument(
+            f"invalid transaction timeout of {timeout_ms:,} ms; use 1 to {limit_ms:,} (setting"
+            " transactions.max_timeout_ms)"
+        )
+
+
+def _check_status(transaction: Unfinished, wanted: Status) -> None:
+    name = shown(transaction.info.transaction_id)
+    if transaction.status is Status.ABORTED is not wanted:
+        raise TransactionAborted(f"{name} has timed out or was aborted; begin a new one")
+    if transaction.status is Status.COMMITTED is not wanted:
+        raise InvalidArgument(f"{name} is already committed; begin a new one")

@@ -1,0 +1,256 @@
+"""The requests of clients that use transactions."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from broker.access.control import AccessControl
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.api.requests import MessagePosition, Principal
+from broker.api.transactions import (
+    PULSAR_NAMESPACE,
+    Action,
+    Status,
+    Step,
+    StepResult,
+    TransactionalIdDescription,
+    TransactionHandle,
+    TransactionInfo,
+    Use,
+    shown,
+)
+from broker.features.groups.coordinator import topic_of
+from broker.features.transactions.coordinator import check_timeout
+from broker.features.transactions.participant import Participant
+from broker.features.transactions.transactional_ids import TransactionalIds
+from broker.service.parts import BrokerParts
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    NotSupported,
+    SubscriptionNotFound,
+    TopicNotFound,
+    TransactionNotFound,
+)
+from magnetar.topic import TopicName
+from magnetar.wire.errors import RETRYABLE
+from metadata.brokers import PULSAR, BrokerRegistration
+from metadata.levels import TRANSACTIONS
+
+RETRY_FOR_S: Final = 10.0
+RETRY_S: Final = 0.1
+MAX_ID_BYTES: Final = 1_024
+
+
+class TransactionRequests:
+    """Authorizes these requests. They raise the same errors as `Broker`, and TransactionError.
+
+    Any broker takes `begin`, `add` and `end`, and a client may repeat the last two. Publishing and
+    acknowledging need their usual permissions. A `namespace` is a `Resource` with a tenant and a
+    namespace.
+    """
+
+    def __init__(self, parts: BrokerParts, access: AccessControl) -> None:
+        self._parts = parts
+        self._leaders = parts.leaders
+        self._access = access
+
+    async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
+        self._parts.membership.check_serving()
+        if self._parts.site.level() < TRANSACTIONS:
+            raise NotSupported(
+                "cannot use transactions yet: a broker runs an older release; wait until ten"
+                " minutes after all brokers were upgraded"
+            )
+        await self._access.check(principal, operation, resource)
+
+    async def begin(self, principal: Principal, topic: str, timeout_ms: int) -> TransactionHandle:
+        """Begin a transaction whose coordinator is in the namespace of this topic."""
+        resource = Resource.of(TopicName.parse(topic))
+        await self._authorize(principal, LOOKUP, resource)
+        return await self._begin(principal, resource, timeout_ms)
+
+    async def begin_without_topic(self, principal: Principal, timeout_ms: int) -> TransactionHandle:
+        """Begin a transaction of any role in `PULSAR_NAMESPACE`, which is created on first use."""
+        await self._authorize(principal, "cluster.get", Resource())
+        check_timeout(timeout_ms, self._parts.transactions.limits.max_timeout_ms)
+        namespace = Resource.named(namespace=PULSAR_NAMESPACE)
+        await self._parts.catalog.obtain_namespace(namespace.tenant, namespace.namespace)
+        return await self._begin(principal, namespace, timeout_ms)
+
+    async def pulsar_endpoint(self, principal: Principal) -> str:
+        """Return the gRPC address of a broker that serves Pulsar's clients, preferably this one."""
+        self._parts.membership.check_serving()
+        await self._access.check(principal, "cluster.get", Resource())
+        brokers = self._parts.membership.me(), *self._parts.directory.all()
+        return str(next((x for x in brokers if PULSAR in x.more_addresses), brokers[0]).address)
+
+    async def _begin(
+        self, principal: Principal, namespace: Resource, timeout_ms: int
+    ) -> TransactionHandle:
+        name = _coordinator(namespace, _hash(self._parts.membership.me().broker_id))
+        info = TransactionInfo(role=principal.role, timeout_ms=max(timeout_ms, 0))
+        result = await self._ask(name, Step(Action.BEGIN, info))
+        return TransactionHandle(f"{name.tenant}/{name.namespace}", result.transaction_id)
+
+    async def add(
+        self, principal: Principal, transaction: TransactionHandle, topics: Sequence[str]
+    ) -> None:
+        """Open a transaction in partitions or plain topics, before it publishes or acknowledges."""
+        names = await self._participants(principal, topics)
+        await self._step(principal, transaction, Action.ADD, names)
+
+    async def add_uses(
+        self, principal: Principal, transaction: TransactionHandle, uses: Sequence[Use]
+    ) -> None:
+        """Like `add`, and store the reasons for `describe`."""
+        if len(uses) > (limit := self._parts.transactions.limits.max_partitions):
+            raise InvalidArgument(
+                f"a transaction cannot have {len(uses):,} topics and subscriptions; the limit is"
+                f" {limit:,} (setting transactions.max_partitions)"
+            )
+        if any(len(one.subscription.encode()) > MAX_ID_BYTES for one in uses):
+            raise InvalidArgument(f"invalid subscription name; use at most {MAX_ID_BYTES:,} bytes")
+        names = await self._participants(principal, [one.topic for one in uses])
+        await self._step(principal, transaction, Action.ADD, names, uses)
+
+    async def describe(self, principal: Principal, transaction: TransactionHandle) -> StepResult:
+        """Describe an unfinished transaction of any role, to a superuser."""
+        await self._authorize(principal, "cluster.state", Resource())
+        return await self._step(principal, transaction, Action.DESCRIBE)
+
+    async def _participants(self, principal: Principal, topics: Sequence[str]) -> list[str]:
+        names = [*map(TopicName.parse, topics)]
+        for name in names:
+            await self._authorize(principal, LOOKUP, Resource.of(name))
+            if not name.persistent:
+                raise NotSupported(f"{name.full} is not persistent, so it has no transactions")
+            if (await self._leaders.describe(name.base)).partitions and name.partition < 0:
+                raise InvalidArgument(f"{name.full} is partitioned; name one of its partitions")
+        return [one.full for one in names]
+
+    async def end(
+        self, principal: Principal, transaction: TransactionHandle, status: Status
+    ) -> None:
+        """Return once the decision is durable, and normally also applied in all topics."""
+        action = Action.COMMIT if status is Status.COMMITTED else Action.ABORT
+        await self._step(principal, transaction, action)
+
+    async def _step(
+        self,
+        principal: Principal,
+        transaction: TransactionHandle,
+        action: Action,
+        topics: Sequence[str] = (),
+        uses: Sequence[Use] = (),
+    ) -> StepResult:
+        await self._authorize(principal, "cluster.get", Resource())
+        number = transaction.transaction_id
+        name = _coordinator(Resource.named(namespace=transaction.namespace), number)
+        try:
+            await self._leaders.describe(TopicName.parse(name.full))
+        except TopicNotFound:
+            raise TransactionNotFound(f"{shown(number)} was not begun in this cluster") from None
+        info = TransactionInfo(number, role=principal.role)
+        return await self._ask(name, Step(action, info, topics, uses))
+
+    async def _ask(self, coordinator: TopicName, step: Step) -> StepResult:
+        clock = self._parts.site.clock
+        deadline_s = clock.monotonic_s() + RETRY_FOR_S
+        while True:
+            topic = (await self._leaders.coordinator_topic(coordinator)).full
+            result = (await self._parts.transaction_router.route(step, [topic]))[topic]
+            if not isinstance(result, MagnetarError):
+                return result
+            if not isinstance(result, RETRYABLE) or clock.monotonic_s() >= deadline_s:
+                raise result
+            await clock.sleep(RETRY_S)
+
+    async def acknowledge(
+        self,
+        principal: Principal,
+        transaction_id: int,
+        topic: str,
+        subscription: str,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None = None,
+        member: str = "",
+    ) -> None:
+        """Make acknowledgements pending, at the topic's owner. Raises TransactionConflict.
+
+        `member` is the consumer's name, which selects its part of a broadcast subscription.
+        """
+        name = TopicName.parse(topic)
+        await self._authorize(principal, CONSUME, Resource.of(name, subscription))
+        if len(individual) > (limit := self._parts.site.limits.acknowledge_positions):
+            raise InvalidArgument(
+                f"too many messages in one acknowledgement: the limit is {limit:,} (setting"
+                " acknowledge_positions)"
+            )
+        opened = await self._parts.locator.open(name, must_exist=True)
+        if (found := opened.subscription_named(subscription, member)) is None:
+            raise SubscriptionNotFound(f"{name.full} has no subscription {subscription!r}")
+        await opened.open_participant().acknowledge(transaction_id, found, individual, cumulative)
+
+    # --- Kafka's producers, which need the permission to produce in their whole namespace
+
+    async def find_coordinator(
+        self, principal: Principal, namespace: Resource, transactional_id: str
+    ) -> BrokerRegistration | None:
+        name = await self._topic_of(principal, namespace, transactional_id)
+        return await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
+
+    async def transactional_ids(
+        self, principal: Principal, namespace: Resource, transactional_id: str
+    ) -> TransactionalIds:
+        """Return the coordinator of an id, for one request that concerns only that id."""
+        name = await self._topic_of(principal, namespace, transactional_id)
+        return (await self._leaders.open_hidden(name)).open_transactional_ids()
+
+    async def _topic_of(self, principal: Principal, namespace: Resource, name: str) -> TopicName:
+        await self._authorize(principal, PRODUCE, namespace)
+        if not 0 < len(name.encode()) <= MAX_ID_BYTES:
+            raise InvalidArgument(f"invalid transactional id; use 1 to {MAX_ID_BYTES:,} bytes")
+        return _coordinator(namespace, _hash(name))
+
+    async def list_transactional_ids(
+        self, principal: Principal, namespace: Resource
+    ) -> list[TransactionalIdDescription]:
+        """Return the ids that this broker coordinates."""
+        await self._authorize(principal, PRODUCE, namespace)
+        found: list[TransactionalIdDescription] = []
+        for number in range(len(TRANSACTION_TOPICS)):
+            with suppress(TopicNotFound):
+                name = await self._leaders.coordinator_topic(_coordinator(namespace, number))
+                if await self._leaders.is_here(name):
+                    found += (
+                        (await self._leaders.open(name)).open_transactional_ids().describe_all()
+                    )
+        return found
+
+    async def group_topic(self, principal: Principal, namespace: Resource, group: str) -> TopicName:
+        """Return the participant through which a transaction commits a group's offsets."""
+        tenant, local = namespace.tenant, namespace.namespace
+        await self._authorize(principal, CONSUME, Resource(tenant, local, subscription=group))
+        return await self._leaders.coordinator_topic(
+            TopicName(True, tenant, local, topic_of(group))
+        )
+
+    async def group_participant(
+        self, principal: Principal, namespace: Resource, group: str
+    ) -> Participant:
+        name = await self.group_topic(principal, namespace, group)
+        return (await self._leaders.open_hidden(name)).open_participant()
+
+
+def _hash(name: str) -> int:
+    return zlib.crc32(name.encode())
+
+
+def _coordinator(namespace: Resource, number: int) -> TopicName:
+    local = TRANSACTION_TOPICS[number % len(TRANSACTION_TOPICS)]
+    return TopicName(True, namespace.tenant, namespace.namespace, local)

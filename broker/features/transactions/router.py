@@ -1,0 +1,115 @@
+"""Carries the steps of transactions to the owners of their topics, and applies them there."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from broker.access.context import acting_as
+from broker.api.internal_topics import GROUP_TOPICS
+from broker.api.requests import SYSTEM
+from broker.api.transactions import Action, Status, Step, StepResult
+from broker.cluster.leaders import Leaders
+from broker.service.context import SendStep
+from magnetar.concurrency.together import all_done
+from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
+
+TIMEOUT_S: Final = 5.0
+"""The time for a step at one topic. A coordinator's step, which includes others, has twice that."""
+MAX_CONCURRENT: Final = 128
+
+Results = dict[str, StepResult | MagnetarError]
+
+
+class TransactionRouter:
+    def __init__(self, leaders: Leaders, send: SendStep, broker_id: str) -> None:
+        self._leaders = leaders
+        self._send = send
+        self._broker_id = broker_id
+
+    async def route(self, step: Step, topics: Sequence[str]) -> Results:
+        """Apply a step at each of the topics, with one request per broker."""
+        results = _timeouts(topics)
+        with acting_as(SYSTEM), suppress(TimeoutError):
+            async with asyncio.timeout(_timeout_s(step) + 1):
+                by_leader: dict[BrokerRegistration, list[str]] = {}
+                for topic in results:
+                    try:
+                        by_leader.setdefault(await self._leader_of(topic), []).append(topic)
+                    except MagnetarError as error:
+                        results[topic] = error
+                await all_done(self._call(*pair, step, results) for pair in by_leader.items())
+        return results
+
+    async def _leader_of(self, topic: str) -> BrokerRegistration:
+        if (leader := await self._leaders.leader_of(TopicName.parse(topic))) is None:
+            raise ConnectionFailed(f"no broker can serve {topic} now; try again")
+        return leader
+
+    async def _call(
+        self, leader: BrokerRegistration, topics: list[str], step: Step, results: Results
+    ) -> None:
+        try:
+            if leader.broker_id == self._broker_id:
+                results |= await self.receive(step, topics)
+            else:
+                results |= await self._send(leader, step, topics)
+        except MagnetarError as error:  # it says nothing about the topics themselves
+            failure = ConnectionFailed(f"broker {leader.broker_id} did not respond: {error}")
+            results |= dict.fromkeys(topics, failure)
+
+    async def receive(self, step: Step, topics: Sequence[str]) -> Results:
+        """Apply a step at topics of this broker."""
+        results = _timeouts(topics)
+        remaining = iter([*results])
+
+        async def work() -> None:
+            for topic in remaining:
+                try:
+                    results[topic] = await self._apply(step, TopicName.parse(topic))
+                except MagnetarError as error:
+                    results[topic] = error
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_timeout_s(step)):
+                await all_done(work() for _ in range(min(len(results), MAX_CONCURRENT)))
+        return results
+
+    async def _apply(self, step: Step, name: TopicName) -> StepResult:
+        action, info = step.action, step.transaction
+        creates = action is Action.BEGIN or (action is Action.JOIN and name.local in GROUP_TOPICS)
+        topic = await (self._leaders.open_hidden if creates else self._leaders.open)(name)
+        status = Status.COMMITTED if action in (Action.COMMIT, Action.APPLY) else Status.ABORTED
+        match action:
+            case Action.BEGIN:
+                return StepResult(await topic.open_transactions().begin(info.role, info.timeout_ms))
+            case Action.ADD:
+                await topic.open_transactions().add(
+                    info.transaction_id, info.role, step.participants, step.uses
+                )
+            case Action.DESCRIBE:
+                return await topic.open_transactions().describe(info.transaction_id)
+            case Action.COMMIT | Action.ABORT:
+                await topic.open_transactions().end(info.transaction_id, info.role, status)
+            case Action.RESOLVE:
+                return StepResult(
+                    status=await topic.open_transactions().status_of(info.transaction_id)
+                )
+            case Action.JOIN:
+                await topic.open_participant().join(info)
+            case Action.APPLY | Action.DISCARD:
+                await topic.open_participant().end(info.transaction_id, status)
+        return StepResult()
+
+
+def _timeout_s(step: Step) -> float:
+    return 2 * TIMEOUT_S if step.action in (Action.ADD, Action.COMMIT, Action.ABORT) else TIMEOUT_S
+
+
+def _timeouts(topics: Sequence[str]) -> Results:
+    late = OperationTimeout("a broker did not finish a step of the transaction in time; try again")
+    return dict.fromkeys(topics, late)

@@ -1,0 +1,109 @@
+"""The transactions and transactional ids that the topic of a coordinator stores."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from broker.api.transactions import NO_PRODUCER, Status, TransactionInfo, Use
+from broker.topic.state.transaction_records import (
+    CoordinatorRecord,
+    ParticipantsAdded,
+    ProducerStored,
+    TransactionBegun,
+    TransactionDecided,
+    TransactionFinished,
+    UseAdded,
+)
+
+TOPICS_PER_RECORD: Final = 500
+
+
+@dataclass(slots=True)
+class Unfinished:
+    """A transaction that is open, or whose decision some participant may lack."""
+
+    info: TransactionInfo
+    participants: dict[str, None] = field(default_factory=dict)
+    status: Status = Status.OPEN
+    uses: dict[Use, None] = field(default_factory=dict)
+
+
+class TransactionStore:
+    """The result of all records that were written so far, including those not yet durable."""
+
+    __slots__ = ("by_transactional_id", "outcomes", "producers", "time_ms", "unfinished")
+
+    def __init__(self) -> None:
+        self.unfinished: dict[int, Unfinished] = {}
+        self.by_transactional_id: dict[str, Unfinished] = {}
+        self.outcomes: OrderedDict[int, Status] = OrderedDict()
+        """The finished transactions without a transactional id, oldest first."""
+        self.producers: dict[str, ProducerStored] = {}
+        self.time_ms = 0
+        """The latest time of a transaction's beginning or of a producer's use."""
+
+    def apply(self, record: CoordinatorRecord) -> None:
+        match record:
+            case TransactionBegun(info):
+                self.unfinished[info.transaction_id] = begun = Unfinished(info)
+                self.time_ms = max(self.time_ms, info.begun_ms)
+                if info.transactional_id:
+                    self.by_transactional_id[info.transactional_id] = begun
+                    self._note(info, Status.OPEN)
+            case ParticipantsAdded(transaction_id, topics):
+                self.unfinished[transaction_id].participants.update(dict.fromkeys(topics))
+            case UseAdded(transaction_id, use):
+                self.unfinished[transaction_id].uses[use] = None
+            case TransactionDecided(transaction_id, status):
+                decided = self.unfinished[transaction_id]
+                decided.status = status
+                self._note(decided.info, status)
+            case TransactionFinished(transaction_id, status):
+                finished = self.unfinished.pop(transaction_id, None)
+                if finished is not None and finished.info.transactional_id:
+                    del self.by_transactional_id[finished.info.transactional_id]
+                else:
+                    self.outcomes[transaction_id] = status
+            case ProducerStored():
+                self.producers[record.transactional_id] = record
+                self.time_ms = max(self.time_ms, record.used_ms)
+                if record.producer == NO_PRODUCER:
+                    del self.producers[record.transactional_id]
+
+    def _note(self, info: TransactionInfo, status: Status) -> None:
+        stored = self.producers.get(info.transactional_id)
+        if stored is not None and stored.producer == info.producer:
+            self.producers[info.transactional_id] = replace(
+                stored, previous=NO_PRODUCER, used_ms=info.begun_ms, status=status
+            )
+
+    def fenced(self, info: TransactionInfo) -> ProducerStored | None:
+        """Return the record that fences a transaction's producer, until it asks for a new epoch."""
+        stored = self.producers.get(info.transactional_id)
+        if stored is None or stored.producer != info.producer:
+            return None
+        following = info.producer._replace(epoch=info.producer.epoch + 1)
+        return replace(stored, producer=following, previous=info.producer)
+
+    def forget_outcomes(self, kept: int) -> None:
+        while len(self.outcomes) > kept:
+            self.outcomes.popitem(last=False)
+
+    def snapshot(self) -> Iterator[CoordinatorRecord]:
+        yield from (TransactionFinished(*one) for one in self.outcomes.items())
+        for transaction_id, one in self.unfinished.items():
+            yield TransactionBegun(one.info)
+            yield from added(transaction_id, [*one.participants])
+            yield from (UseAdded(transaction_id, use) for use in one.uses)
+            if one.status is not Status.OPEN:
+                yield TransactionDecided(transaction_id, one.status)
+        yield from self.producers.values()
+
+
+def added(transaction_id: int, topics: Sequence[str]) -> Iterator[ParticipantsAdded]:
+    """Split participants into records of a bounded size."""
+    for start in range(0, len(topics), TOPICS_PER_RECORD):
+        yield ParticipantsAdded(transaction_id, tuple(topics[start : start + TOPICS_PER_RECORD]))

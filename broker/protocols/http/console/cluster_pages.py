@@ -1,0 +1,181 @@
+"""The overview, the brokers and bookies, and replication."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from typing import Final, NamedTuple
+
+from broker.protocols.http.console.charts import charts_of
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.service.administration.cluster_view import ClusterHistory
+from broker.service.administration.diagnosis import gaps_in
+from broker.service.administration.merging import sum_of_links
+from broker.service.doctor.findings import counted
+from broker.service.monitoring.history import BrokerSample
+from magnetar.admin.topic_values import ReplicationStats
+from metadata.bookies import BookieRegistration
+from metadata.brokers import leader_of
+
+CENSUS_WAIT_S: Final = 0.2
+CHART_MINUTES: Final = (5, 15, 60)
+LARGEST_BACKLOGS: Final = 5
+FINDINGS_PER_PAGE: Final = 10
+
+
+class BrokerRow(NamedTuple):
+    name: str
+    address: str
+    state: str
+    is_leader: bool = False
+    sample: BrokerSample | None = None
+
+
+class BookieRow(NamedTuple):
+    name: str
+    state: str
+    running: BookieRegistration | None
+    ledgers: int
+
+
+async def _history(call: Call) -> ClusterHistory | None:
+    return await call.administration.cluster.history() if await call.may("cluster.state") else None
+
+
+async def _overview(call: Call) -> Values:
+    findings, usage, history = await asyncio.gather(
+        call.administration.diagnosis.findings("", CENSUS_WAIT_S, with_gaps=False),
+        call.administration.cluster.usage(),
+        _history(call),
+    )
+    findings += gaps_in(usage)
+    now_ms, charts = call.broker.clock.wall_ms(), None
+    known_ms = now_ms - history.samples[0].time_ms if history and history.samples else 0
+    fitting = next((one for one in CHART_MINUTES if one * 60_000 >= known_ms), CHART_MINUTES[-1])
+    minutes = call.number("minutes", 0, CHART_MINUTES[-1]) or fitting
+    if history is not None:
+        charts = charts_of(history.samples, now_ms - minutes * 60_000, now_ms)
+    behind = (one for one in usage.topics if one.backlog_messages)
+    internal = await call.broker.internal_topics.among(one.name for one in usage.topics)
+    return {
+        "topic_count": len(usage.topics) - len(internal),
+        "findings": Listing(
+            "findings",
+            enumerate(findings),
+            call.query,
+            {"problem": lambda one: one[1].problem, "rank": lambda one: one[0]},
+            "rank",
+            FINDINGS_PER_PAGE,
+        ),
+        "is_healthy": all(one.severity == "note" for one in findings),
+        "usage": usage,
+        "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.backlog_messages),
+        "charts": charts,
+        "minutes": minutes,
+        "minute_choices": CHART_MINUTES,
+    }
+
+
+async def _servers(call: Call) -> Values:
+    servers, history = await asyncio.gather(
+        call.administration.cluster.servers(CENSUS_WAIT_S), _history(call)
+    )
+    leader, brokers = leader_of(servers.brokers), []
+    for one in servers.brokers:
+        state = "draining" if one.draining else "up"
+        if history is not None and one.broker_id in history.silent.brokers:
+            is_outdated = one.broker_id in history.silent.outdated
+            state = "older release" if is_outdated else "not responding"
+        sample = None if history is None else history.latest.get(one.broker_id)
+        brokers.append(BrokerRow(one.broker_id, str(one.address), state, one is leader, sample))
+    for gone, _ in call.broker.departures.all():
+        brokers.append(BrokerRow(gone.broker_id, str(gone.address), "down"))
+    bookies = []
+    for name in servers.bookies:
+        running = servers.roster.running.get(name)
+        state = "down" if running is None else "read-only" if running.read_only else "writable"
+        if name in servers.roster.leaving:
+            state = "decommissioning"
+        elif running is not None and running.limbo:
+            state = "refilling"
+        ledgers = -1 if servers.ledgers is None else servers.ledgers.by_bookie[name]
+        bookies.append(BookieRow(name, state, running, ledgers))
+    by_state = {"name": lambda one: one.name, "state": lambda one: one.state}
+    return {
+        "brokers": Listing("brokers", brokers, call.query, by_state),
+        "bookies": Listing(
+            "bookies", bookies, call.query, {**by_state, "ledgers": lambda one: one.ledgers}
+        ),
+        "ledgers": servers.ledgers,
+    }
+
+
+async def _replication(call: Call) -> Values:
+    usage = await call.administration.cluster.usage()
+    clusters = await call.administration.clusters.list()
+    links = [
+        (topic.name, _to_peer(peer, topic.replication))
+        for topic in usage.topics
+        for peer in {one.cluster for one in topic.replication}
+    ]
+    every = tuple(link for _, link in links)
+    names = sorted({one.name for one in clusters if not one.local} | {one.cluster for one in every})
+    return {
+        "usage": usage,
+        "peers": [
+            (name, sum(one.cluster == name for one in every), _to_peer(name, every))
+            for name in names
+        ],
+        "links": Listing(
+            "links",
+            links,
+            call.query,
+            {
+                "topic": lambda one: one[0],
+                "peer": lambda one: one[1].cluster,
+                "backlog": lambda one: one[1].backlog_messages,
+                "lag": lambda one: one[1].backlog_seconds,
+            },
+            "-lag",
+        ),
+    }
+
+
+def _to_peer(peer: str, links: tuple[ReplicationStats, ...]) -> ReplicationStats:
+    own = [one for one in links if one.cluster == peer]
+    return sum_of_links(peer, own) if own else ReplicationStats(peer)
+
+
+async def _ask_to_drain(call: Call) -> Question:
+    name = call.text("broker")
+    load = await call.administration.balancer.peer(name).load()
+    return Question(
+        f"Drain {name}?",
+        f"Its {counted(load.topics, 'topic')} move to other brokers, and their clients reconnect."
+        " No messages are lost.",
+        "Drain",
+    )
+
+
+async def _drain(call: Call) -> Done:
+    name = call.text("broker")
+    left = await call.administration.balancer.peer(name).drain(True)
+    return Done(url("servers"), f"{name} is draining, with {counted(left, 'topic')} left.")
+
+
+async def _resume(call: Call) -> Done:
+    name = call.text("broker")
+    await call.administration.balancer.peer(name).drain(False)
+    return Done(url("servers"), f"{name} takes topics again.")
+
+
+PAGES: Final = (
+    Page("", "cluster.diagnose", _overview),
+    Page("servers", "cluster.get", _servers),
+    Page("replication", "cluster.get", _replication),
+)
+ACTIONS: Final = (
+    Action("drain-broker", "brokers.drain", _drain, ask=_ask_to_drain),
+    Action("resume-broker", "brokers.drain", _resume),
+)

@@ -1,0 +1,144 @@
+"""Dead letters: the topics that have some, their reasons, and redriving them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from broker.api.requests import RedriveRequest
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    TOPIC,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.protocols.http.console.topic_pages import topic_listing
+from broker.selector import parse_filter
+from broker.service.administration.limits import PEEK_MESSAGES_MAX
+from broker.service.doctor.findings import counted, short_name
+from magnetar import dead_letter
+from magnetar.dead_letter import REDRIVE, DeadLetter
+from magnetar.errors import ResourceInUse, SubscriptionNotFound
+from magnetar.message_id import MessageId
+
+MAX_EXAMINED: Final = 5_000
+"""The number of dead letters, oldest first, that a page groups by reason."""
+MAX_PEEKS: Final = 10
+MAX_REDRIVEN: Final = 100_000
+"""The number of dead letters that one click moves."""
+STALL_TIMEOUT_S: Final = 10.0
+PAGE_ROWS: Final = 10
+_SELECTORS: Final = {
+    "reason": dead_letter.REASON,
+    "id": dead_letter.MESSAGE_ID,
+    "origin": dead_letter.TOPIC,
+    "failed-in": dead_letter.SUBSCRIPTION,
+}
+"""The query parameters that select dead letters, and the properties that they are compared with."""
+
+
+class Letter(NamedTuple):
+    message_id: MessageId
+    failure: DeadLetter
+
+
+async def _topics(call: Call) -> Values:
+    usage = await call.administration.cluster.usage()
+    topics = (one for one in usage.topics if one.dead_letters)
+    return {"usage": usage, "topics": topic_listing(call, topics, "-dead")}
+
+
+async def _oldest(call: Call) -> tuple[list[Letter], int]:
+    """Return the oldest dead letters that wait for a redrive, and the number of all that wait."""
+    subscriptions = call.administration.topics.subscriptions
+    total = (await subscriptions.stats(call.topic, REDRIVE)).backlog_messages
+    letters: list[Letter] = []
+    last: dict[int, MessageId] = {}
+    for _ in range(MAX_PEEKS):
+        found = await subscriptions.peek(
+            call.topic, REDRIVE, PEEK_MESSAGES_MAX, after=[*last.values()]
+        )
+        for message in found:
+            last[message.message_id.partition] = message.message_id
+            if failure := DeadLetter.of(message.properties):
+                letters.append(Letter(message.message_id, failure))
+        if not found or len(letters) >= min(total, MAX_EXAMINED):
+            break
+    return letters, total
+
+
+async def _dead_letters(call: Call) -> Values:
+    with suppress(SubscriptionNotFound):
+        letters, total = await _oldest(call)
+        reasons = Counter(one.failure.reason for one in letters)
+        by_count = {"reason": lambda one: one[0], "count": lambda one: one[1]}
+        by_time = {
+            "reason": lambda one: one.failure.reason,
+            "time": lambda one: one.failure.failed_at_ms,
+        }
+        return {
+            "total": total,
+            "reasons": Listing(
+                "reasons", reasons.items(), call.query, by_count, "-count", PAGE_ROWS
+            ),
+            "letters": Listing("letters", letters, call.query, by_time, "time", 2 * PAGE_ROWS),
+        }
+    stats = await call.administration.topics.topics.stats(call.topic)
+    targets = {one.dead_letter_topic for one in stats.subscriptions}
+    usage = await call.administration.cluster.usage()
+    topics = (one for one in usage.topics if one.name in targets and one.dead_letters)
+    return {
+        "template": "dead-letter-topics",
+        "usage": usage,
+        "topics": topic_listing(call, topics, "-dead"),
+    }
+
+
+def _selected(call: Call) -> dict[str, str]:
+    """Return the properties that the dead letters to move must have."""
+    selected = {name: call.query[key] for key, name in _SELECTORS.items() if key in call.query}
+    return selected | ({dead_letter.REASON: ""} if "no-reason" in call.query else {})
+
+
+async def _ask_to_redrive(call: Call) -> Question:
+    (letters, total), selected = await _oldest(call), _selected(call)
+    matching = sum(selected.items() <= one.failure.properties().items() for one in letters)
+    amount = counted(min(matching if selected else total, MAX_REDRIVEN), "dead letter")
+    is_estimate = selected and len(letters) < total and dead_letter.MESSAGE_ID not in selected
+    return Question(
+        f"Redrive from {short_name(call.topic)}?",
+        f"This publishes {'at least ' * bool(is_estimate)}{amount} to the original topic again."
+        " Every subscription of that topic gets a copy.",
+        "Redrive",
+    )
+
+
+async def _redrive(call: Call) -> Done:
+    condition = " AND ".join(
+        "{} = '{}'".format(name, value.replace("'", "''"))
+        for name, value in _selected(call).items()
+    )
+    request = RedriveRequest(
+        call.topic, REDRIVE, "", parse_filter("*", condition), MAX_REDRIVEN, STALL_TIMEOUT_S
+    )
+    done = await call.broker.redrive_everywhere(call.principal, request)
+    notice = f"Redrove {counted(done.moved, 'dead letter')}."
+    if done.refused or done.without_target:
+        reason = done.problem or "they name no original topic; use `magnetar dlq redrive --to`"
+        raise ResourceInUse(f"{notice} {done.refused + done.without_target:,} remain: {reason}")
+    return Done(url("dead-letters", topic=call.topic), notice)
+
+
+PAGES: Final = (
+    Page("dead-letter-topics", "cluster.diagnose", _topics),
+    Page("dead-letters", "subscriptions.peek", _dead_letters, TOPIC, subscription=REDRIVE),
+)
+ACTIONS: Final = (
+    Action("redrive", "topics.redrive", _redrive, TOPIC, _ask_to_redrive, subscription=REDRIVE),
+)

@@ -1,0 +1,84 @@
+"""Delayed messages: the topics that have some, and cancelling or moving one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.protocols.http.console import formats
+from broker.protocols.http.console.page import (
+    TOPIC,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.protocols.http.console.topic_pages import topic_listing
+from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.errors import InvalidArgument, MessageNotFound
+from magnetar.scheduled_id import ScheduledId
+
+PAGE_MESSAGES: Final = 25
+_TOO_LATE: Final = {
+    ScheduleOutcome.CANCELLED: "the message was cancelled earlier",
+    ScheduleOutcome.DELIVERED: "the message was delivered already",
+    ScheduleOutcome.UNKNOWN: "the message does not exist, or was delivered or cancelled long ago",
+}
+
+
+async def _topics(call: Call) -> Values:
+    usage = await call.administration.cluster.usage()
+    topics = (one for one in usage.topics if one.scheduled_messages)
+    return {"usage": usage, "topics": topic_listing(call, topics, "-delayed")}
+
+
+async def _delayed(call: Call) -> Values:
+    schedule, now_ms = call.administration.topics.schedule, call.broker.clock.wall_ms()
+    found = await schedule.list(
+        call.topic,
+        from_ms=formats.parse_time(call.text("after"), now_ms, ahead=True),
+        until_ms=formats.parse_time(call.text("before"), now_ms, ahead=True),
+        page_size=PAGE_MESSAGES,
+        page=call.text("from"),
+    )
+    return {"found": found, "total": await schedule.count(call.topic)}
+
+
+async def _ask_to_cancel(call: Call) -> Question:
+    return Question(
+        "Cancel this delayed message?",
+        f"1 message, {ScheduledId.parse(call.text('id'))}, will never be delivered.",
+        "Cancel message",
+    )
+
+
+async def _cancel(call: Call) -> Done:
+    scheduled_id = ScheduledId.parse(call.text("id"))
+    outcome = await call.administration.topics.schedule.cancel(call.topic, scheduled_id)
+    if outcome is not ScheduleOutcome.CANCELLED:
+        raise MessageNotFound(f"nothing was cancelled: {_TOO_LATE[outcome]}")
+    return Done(url("delayed", topic=call.topic), f"Cancelled {scheduled_id}.")
+
+
+async def _move(call: Call) -> Done:
+    scheduled_id = ScheduledId.parse(call.text("id"))
+    due_ms = formats.parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True)
+    if not due_ms:
+        raise InvalidArgument("enter the new delivery time, such as 2h or 2026-01-31 09:30")
+    outcome = await call.administration.topics.schedule.move(call.topic, scheduled_id, due_ms)
+    if outcome is not ScheduleOutcome.MOVED:
+        raise MessageNotFound(f"nothing was moved: {_TOO_LATE[outcome]}")
+    notice = f"Moved {scheduled_id} to {formats.time(due_ms)}."
+    return Done(url("delayed", topic=call.topic), notice)
+
+
+PAGES: Final = (
+    Page("delayed-topics", "cluster.diagnose", _topics),
+    Page("delayed", "schedule.list", _delayed, TOPIC),
+)
+ACTIONS: Final = (
+    Action("cancel-delayed", "schedule.cancel", _cancel, TOPIC, _ask_to_cancel),
+    Action("move-delayed", "schedule.move", _move, TOPIC),
+)

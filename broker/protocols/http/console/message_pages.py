@@ -1,0 +1,109 @@
+"""The newest messages of a topic, search, trace, and publishing a test message."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.access.rules import PRODUCE, SEARCH
+from broker.protocols.http.console.formats import parse_time
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import TOPIC, Action, Call, Done, Page, Values, url
+from broker.protocols.http.console.payloads import FORMATS
+from broker.service.administration.search.values import SearchQuery
+from broker.service.gateway.values import PublishRequest
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument, MessageNotFound
+from magnetar.outgoing_message import OutgoingMessage
+from magnetar.scheduled_id import parse_any_id
+
+PAGE_MESSAGES: Final = 20
+PREVIEW_BYTES: Final = 4 << 10
+"""The part of each payload that is fetched for a list."""
+_CONDITIONS: Final = ("key", "contains", "where", "since", "until")
+
+
+def _format(call: Call) -> str:
+    return wanted if (wanted := call.text("format")) in FORMATS else FORMATS[0]
+
+
+async def _newest(call: Call) -> Values:
+    messages = await call.administration.search.newest(call.topic, PAGE_MESSAGES, PREVIEW_BYTES)
+    return {"messages": messages, "format": _format(call)}
+
+
+async def _search(call: Call) -> Values:
+    values: Values = {"found": None, "problem": "", "format": _format(call)}
+    if not any(name in call.query for name in (*_CONDITIONS, "from")):
+        return values
+    now_ms = call.broker.clock.wall_ms()
+    try:
+        query = SearchQuery(
+            call.query.get("key") or None,
+            call.query.get("contains", "").encode(errors="replace"),
+            call.text("where"),
+            parse_time(call.text("since"), now_ms),
+            parse_time(call.text("until"), now_ms),
+            max_data_bytes=PREVIEW_BYTES,
+        )
+        found = await call.administration.search.page(
+            call.topic, query, page_size=PAGE_MESSAGES, page=call.text("from")
+        )
+    except InvalidArgument as error:
+        return values | {"problem": str(error), "status": 400}
+    return values | {"found": found}
+
+
+async def _trace(call: Call) -> Values:
+    values: Values = {"trace": None, "problem": "", "format": _format(call)}
+    if not call.text("id"):
+        return values
+    try:
+        trace = await call.administration.trace.of(call.topic, parse_any_id(call.text("id")))
+    except (InvalidArgument, MessageNotFound) as error:
+        status = 404 if isinstance(error, MessageNotFound) else 400
+        return values | {"problem": str(error), "status": status}
+    columns = {"name": lambda one: one.name, "state": lambda one: one.state}
+    states = Listing("states", trace.subscriptions, call.query, columns, page_rows=PAGE_MESSAGES)
+    return values | {"trace": trace, "states": states}
+
+
+async def _publish_form(_: Call) -> Values:
+    return {}
+
+
+def _properties(text: str) -> dict[str, str]:
+    found = {}
+    for line in filter(None, map(str.strip, text.splitlines())):
+        name, separator, value = line.partition("=")
+        if not (name and separator):
+            raise InvalidArgument(f"invalid property {quoted(line)}; write NAME=VALUE on each line")
+        found[name.strip()] = value.strip()
+    return found
+
+
+async def _publish(call: Call) -> Done:
+    await call.administration.topics.topics.stats(call.topic)  # a producer would create the topic
+    message = OutgoingMessage(
+        call.form.get("payload", "").replace("\r\n", "\n").encode(),
+        _properties(call.text("properties")),
+        call.text("key") or None,
+        tag=call.text("tag") or None,
+        deliver_at=parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True) or None,
+    )
+    async with call.gateway.request(call.principal, PRODUCE, call.topic) as request:
+        message_id = (await request.publish(PublishRequest([message])))[0].message_id
+    page = url("publish", topic=call.topic)
+    if await call.may("messages.trace"):
+        page = url("trace", topic=call.topic, id=message_id)
+    return Done(page, f"Published the message {message_id}.")
+
+
+PAGES: Final = (
+    Page("messages", SEARCH, _newest, TOPIC),
+    Page("search", SEARCH, _search, TOPIC),
+    Page("trace", "messages.trace", _trace, TOPIC),
+    Page("publish", PRODUCE, _publish_form, TOPIC),
+)
+ACTIONS: Final = (
+    Action("publish", PRODUCE, _publish, TOPIC, private_fields=("payload", "properties", "key")),
+)

@@ -1,0 +1,131 @@
+"""The definitions of a page and of a form's action, and the call that their handlers receive."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, urlencode
+
+from broker.access.rules import Resource
+from broker.api.requests import Principal
+from broker.service.administration.listing import split_namespace
+from broker.service.administration.requests import AdministrationApi
+from broker.service.broker import Broker
+from broker.service.gateway.gateway import Gateway
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+from magnetar.topic import check_name
+
+TENANT: Final = ("tenant",)
+NAMESPACE: Final = ("namespace",)
+TOPIC: Final = ("topic",)
+SUBSCRIPTION: Final = ("topic", "subscription")
+
+Values = dict[str, Any]
+"""The variables of a template."""
+
+
+def url(page: str, /, **query: object) -> str:
+    """Return the relative URL of a page. Empty parameters are left out."""
+    given = {name: value for name, value in query.items() if value not in ("", None)}
+    return (page or "./") + ("?" + urlencode(given, safe=":/", quote_via=quote) if given else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """An authorized request. Handlers take the names of what they act on only from `resource`."""
+
+    principal: Principal
+    administration: AdministrationApi
+    broker: Broker
+    gateway: Gateway
+    resource: Resource
+    query: Mapping[str, str]
+    form: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def namespace(self) -> str:
+        resource = self.resource
+        return resource.namespace and f"{resource.tenant}/{resource.namespace}"
+
+    @property
+    def topic(self) -> str:
+        """The full name of the topic. A partition's name is replaced by that of its topic."""
+        return self.resource.topic
+
+    async def may(self, operation: str, resource: Resource | None = None) -> bool:
+        access = self.broker.access
+        return await access.allows(self.principal, operation, resource or self.resource)
+
+    def text(self, name: str) -> str:
+        """Return a field of the form or query without surrounding spaces, or "" if it is absent."""
+        return self.form.get(name, self.query.get(name, "")).strip()
+
+    def number(self, name: str, default: int | None = None, maximum: int = 2**31 - 1) -> int:
+        """Return a field that holds a whole number. Raises InvalidArgument."""
+        text = self.text(name)
+        if not text and default is not None:
+            return default
+        if not (text.isascii() and text.isdigit() and len(text) < 20 and int(text) <= maximum):
+            raise InvalidArgument(
+                f"{name} must be a whole number from 0 to {maximum:,}, not {quoted(text)}"
+            )
+        return int(text)
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """A view. `name` is its path and the name of its template."""
+
+    name: str
+    operation: str
+    """The operation to authorize, as a key of `broker.access.rules.RULES`."""
+    handler: Callable[[Call], Awaitable[Values]]
+    scope: tuple[str, ...] = ()
+    """The query parameters that name the resource to authorize."""
+    is_scope_optional: bool = False
+    subscription: str = ""
+    """The subscription to authorize, if the query does not name one."""
+
+
+class Done(NamedTuple):
+    """The result of an action: the page to show next, and what to say there."""
+
+    url: str
+    notice: str
+
+
+class Question(NamedTuple):
+    """What a destructive action asks before it runs."""
+
+    title: str
+    text: str
+    button: str
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """What a form does. If `ask` returns a question, `handler` runs only after a confirmation."""
+
+    name: str
+    operation: str
+    handler: Callable[[Call], Awaitable[Done]]
+    scope: tuple[str, ...] = ()
+    ask: Callable[[Call], Awaitable[Question | None]] | None = None
+    is_scope_optional: bool = False
+    subscription: str = ""
+    private_fields: tuple[str, ...] = ()
+    """The fields that stay out of the audit log."""
+
+
+def resource_of(target: Page | Action, query: Mapping[str, str]) -> Resource:
+    """Return the resource that a request names. Raises InvalidArgument."""
+    names = {name: query.get(name, "") for name in target.scope}
+    if not target.is_scope_optional and not all(names.values()):
+        raise InvalidArgument(f"the address lacks the parameter {' or '.join(names)}")
+    if names.get("namespace"):
+        split_namespace(names["namespace"])
+    if names.get("tenant"):
+        check_name(names["tenant"], "tenant")
+    return Resource.named(**{"subscription": target.subscription, **names})

@@ -1,0 +1,139 @@
+"""The form for the policies of the cluster, a namespace or a topic, built from the policy table."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from broker.access.rules import (
+    ISOLATION_POLICIES,
+    LIMIT_POLICIES,
+    RATE_POLICIES,
+    SET_LIMITS,
+    Resource,
+)
+from broker.protocols.http.console import formats
+from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.service.doctor.findings import counted
+from magnetar.admin.values import EffectivePolicy, PolicyValue
+from magnetar.topic import TopicName
+from tenants.policies import SETTINGS, BacklogQuotaPolicy, Level, Setting, parse_changes
+
+SCOPE: Final = ("namespace", "topic")
+_RETENTION: Final = frozenset({"retention_minutes", "retention_bytes"})
+_QUOTA: Final = frozenset({"backlog_quota_bytes", "backlog_quota_age_ms", "backlog_quota_policy"})
+_INCOMPLETE: Final = "The figures of some topics are missing."
+
+
+class PolicyRow(NamedTuple):
+    setting: Setting
+    value: str
+    source: str
+    own: str
+    """The value that is set at this level, or "" if it is inherited."""
+    choices: tuple[str, ...]
+    is_editable: bool
+
+
+def _level(call: Call) -> Level:
+    return Level.TOPIC if call.topic else Level.NAMESPACE if call.namespace else Level.CLUSTER
+
+
+def _shown(value: PolicyValue) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+async def _effective(call: Call) -> dict[str, EffectivePolicy]:
+    resource = call.resource
+    found = await call.administration.policies.effective(
+        namespace=(resource.tenant, resource.namespace) if call.namespace else None,
+        topic=TopicName.parse(call.topic) if call.topic else None,
+    )
+    return {one.name: one for one in found}
+
+
+async def _policies(call: Call) -> Values:
+    level, effective = _level(call), await _effective(call)
+    protected: frozenset[str] = frozenset()
+    if not await call.may(SET_LIMITS, Resource()):
+        protected = RATE_POLICIES | ISOLATION_POLICIES
+        protected |= LIMIT_POLICIES if call.broker.settings.access.protect_limits else frozenset()
+    wanted, rows = call.text("filter").casefold(), []
+    for setting in SETTINGS:
+        if wanted in f"{setting.name} {setting.doc}".casefold():
+            value, source = _shown(effective[setting.name].value), effective[setting.name].source
+            rows.append(
+                PolicyRow(
+                    setting,
+                    value,
+                    source,
+                    value if source == level.name.lower() else "",
+                    ("true", "false") if setting.type is bool else setting.choices,
+                    level <= setting.narrowest and setting.name not in protected,
+                )
+            )
+    return {"rows": rows, "level": level.name.lower()}
+
+
+def _changes(call: Call) -> dict[str, PolicyValue | None]:
+    """Return only what the user has edited, so that concurrent changes of other policies stay."""
+    return parse_changes(
+        f"{name}={text}"
+        for name, text in call.form.items()
+        if f"was-{name}" in call.form and text.strip() != call.form[f"was-{name}"]
+    )
+
+
+async def _ask_if_destructive(call: Call) -> Question | None:
+    changes, effective = _changes(call), await _effective(call)
+    action = changes.get("backlog_quota_policy", effective["backlog_quota_policy"].value)
+    drops_backlog = changes.get("message_ttl_ms", 0) != 0 or bool(
+        changes.keys() & _QUOTA and action in (None, BacklogQuotaPolicy.EVICT_OLDEST)
+    )
+    if not drops_backlog and not changes.keys() & _RETENTION:
+        return None
+    usage = await call.administration.cluster.usage(call.namespace and f"{call.namespace}/")
+    topics = [one for one in usage.topics if call.topic in ("", one.name)]
+    is_known = usage.complete and not usage.silent_brokers and all(one.known for one in topics)
+    if drops_backlog and is_known:
+        backlog = counted(sum(one.backlog_messages for one in topics), "unconsumed message")
+        text = f"Up to {backlog} can be dropped at once."
+    elif drops_backlog:
+        text = f"An unknown number of unconsumed messages can be dropped at once. {_INCOMPLETE}"
+    elif not is_known:
+        text = (
+            "An unknown number of messages can be deleted at once, but none that a subscription"
+            f" still needs. {_INCOMPLETE}"
+        )
+    elif call.topic and topics:
+        stats = await call.administration.topics.topics.stats(call.topic)
+        stored = counted(stats.messages, "stored message")
+        text = f"Up to {stored} can be deleted at once, but none that a subscription still needs."
+    else:
+        stored = formats.size(sum(one.storage_bytes for one in topics))
+        text = (
+            f"Up to {stored} of messages in {counted(len(topics), 'topic')} can be deleted at once,"
+            " but none that a subscription still needs."
+        )
+    return Question(f"Change {', '.join(changes)}?", f"{text} This cannot be undone.", "Change")
+
+
+async def _save(call: Call) -> Done:
+    tenants, resource, changes = call.administration.tenants, call.resource, _changes(call)
+    page = url("policies", topic=call.topic, namespace="" if call.topic else call.namespace)
+    if not changes:
+        return Done(page, "Nothing was changed.")
+    if call.topic:
+        await tenants.change_topic_policies(TopicName.parse(call.topic), changes)
+    elif call.namespace:
+        await tenants.change_namespace_policies(resource.tenant, resource.namespace, changes)
+    else:
+        await tenants.change_cluster_policies(changes)
+    return Done(page, f"Saved {', '.join(changes)}.")
+
+
+PAGES: Final = (Page("policies", "policies.get", _policies, SCOPE, is_scope_optional=True),)
+ACTIONS: Final = (
+    Action(
+        "set-policies", "policies.set", _save, SCOPE, _ask_if_destructive, is_scope_optional=True
+    ),
+)

@@ -1,0 +1,111 @@
+"""The template engine. Every value is escaped and shortened unless a template says otherwise."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from importlib.resources import files
+from itertools import islice
+from typing import Final
+
+from jinja2 import DictLoader, Environment, StrictUndefined, pass_context
+from jinja2.runtime import Context
+from markupsafe import Markup, escape
+
+from broker.access.rules import Resource
+from broker.protocols.http.console import formats
+from broker.protocols.http.console.page import Values, url
+from broker.protocols.http.console.payloads import FORMATS, payload_of
+from broker.service.doctor.findings import counted, duration, short_name
+from magnetar import __version__
+from magnetar.abridge import abridged
+from magnetar.escapes import escaped, escaped_text
+
+MAX_VALUE_CHARACTERS: Final = 120
+MAX_TEXT_CHARACTERS: Final = 2_000
+_DEFAULTS: Final[Values] = {
+    "page": None,
+    "query": {},
+    "resource": Resource(),
+    "may": frozenset(),
+    "cluster": "",
+    "role": "",
+    "notice": "",
+    "has_session": False,
+    "is_signed_out": False,
+    "is_superuser": False,
+}
+
+
+class Templates:
+    """Compiles each page at its first use. `static_version` makes browsers reload changed files."""
+
+    def __init__(self, static_version: str) -> None:
+        folder = files(__package__) / "templates"
+        sources = {one.name: one.read_text("utf-8") for one in folder.iterdir() if one.is_file()}
+        self._environment = environment = Environment(
+            loader=DictLoader(sources),
+            autoescape=True,
+            undefined=StrictUndefined,
+            finalize=_shortened,
+            trim_blocks=True,
+            lstrip_blocks=True,
+            auto_reload=False,
+        )
+        environment.globals.update(
+            url=_url,
+            here=_here,
+            payload_of=payload_of,
+            first=lambda mapping, count: list(islice(mapping.items(), count)),
+            FORMATS=FORMATS,
+            version=__version__,
+            static_version=static_version,
+        )
+        environment.filters.update(
+            number=formats.number,
+            size=formats.size,
+            time=formats.time,
+            duration=duration,
+            counted=counted,
+            short_name=short_name,
+            text=_text,
+            sentence=_sentence,
+            verbatim=escape,
+        )
+        for name in ("base.html", "parts.html"):
+            environment.get_template(name)
+
+    def render(self, name: str, values: Mapping[str, object]) -> str:
+        return self._environment.get_template(f"{name}.html").render({**_DEFAULTS, **values})
+
+
+def _shortened(value: object) -> object:
+    """Make a name fit one line of a table. Its end is kept, because names often differ there."""
+    if not isinstance(value, str) or isinstance(value, Markup):
+        return value
+    if len(value) > MAX_VALUE_CHARACTERS:
+        half = MAX_VALUE_CHARACTERS // 2
+        value = f"{value[:half]}…{value[-half:]}"
+    return escaped(value)
+
+
+def _text(value: str) -> Markup:
+    """Keep a sentence or a command whole, unless it is very long."""
+    return escape(escaped_text(abridged(value, MAX_TEXT_CHARACTERS)))
+
+
+def _sentence(value: str) -> Markup:
+    """Capitalize the first word, unless it is a name, and set text between backquotes as code."""
+    if value.partition(" ")[0].isalpha():
+        value = value[0].upper() + value[1:]
+    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", str(_text(value))))
+
+
+def _url(page: str, /, **query: object) -> Markup:
+    return escape(url(page, **query))
+
+
+@pass_context
+def _here(context: Context, changes: Mapping[str, object]) -> Markup:
+    """Return the address of the current page with some query parameters changed."""
+    return _url(context["page"], **{**context["query"], **changes})

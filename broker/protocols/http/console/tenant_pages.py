@@ -1,0 +1,175 @@
+"""Tenants, namespaces and their permissions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from broker.access.rules import Resource
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    NAMESPACE,
+    TENANT,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.protocols.http.console.topic_pages import topic_table
+from broker.service.monitoring.usage import TopicUsage
+from magnetar.admin.values import Permission
+
+
+class Group(NamedTuple):
+    """A tenant or namespace, with the sums over its topics."""
+
+    name: str
+    topics: int = 0
+    backlog_messages: int = 0
+    storage_bytes: int = 0
+
+
+async def _groups(
+    call: Call, names: Iterable[str], topics: Sequence[TopicUsage], depth: int
+) -> Listing[Group]:
+    """List the groups. `depth` is the number of parts in their names."""
+    groups = {name: Group(name) for name in names}
+    internal = await call.broker.internal_topics.among(one.name for one in topics)
+    for topic in topics:
+        name = "/".join(topic.name.split("/")[2 : 2 + depth])
+        if (one := groups.get(name)) is not None:
+            groups[name] = Group(
+                name,
+                one.topics + (topic.name not in internal),
+                one.backlog_messages + topic.backlog_messages,
+                one.storage_bytes + topic.storage_bytes,
+            )
+    columns = {
+        "name": lambda one: one.name,
+        "topics": lambda one: one.topics,
+        "backlog": lambda one: one.backlog_messages,
+        "storage": lambda one: one.storage_bytes,
+    }
+    return Listing("groups", groups.values(), call.query, columns)
+
+
+def _permissions(call: Call, found: Iterable[Permission]) -> Listing[Permission]:
+    return Listing("grants", found, call.query, {"role": lambda one: one.role}, page_rows=20)
+
+
+async def _tenants(call: Call) -> Values:
+    usage = await call.administration.cluster.usage()
+    names = await call.administration.tenants.list_tenants()
+    own = [name for name in names if await call.may("tenants.get", Resource(name))]
+    return {"usage": usage, "groups": await _groups(call, own, usage.topics, 1)}
+
+
+async def _tenant(call: Call) -> Values:
+    api, tenant = call.administration, call.resource.tenant
+    names = await api.tenants.list_namespaces(tenant)
+    usage = await api.cluster.usage(f"{tenant}/")
+    return {
+        "usage": usage,
+        "groups": await _groups(call, names, usage.topics, 2),
+        "grants": _permissions(call, await api.permissions.list(tenant=tenant)),
+    }
+
+
+async def _namespace(call: Call) -> Values:
+    api, resource = call.administration, call.resource
+    await api.tenants.get_namespace(resource.tenant, resource.namespace)
+    usage = await api.cluster.usage(f"{call.namespace}/")
+    may_list = await call.may("permissions.list")
+    grants = await api.permissions.list(namespace=call.namespace) if may_list else ()
+    return {
+        "usage": usage,
+        **await topic_table(call, usage.topics),
+        "grants": _permissions(call, grants),
+    }
+
+
+async def _create_tenant(call: Call) -> Done:
+    roles = [role for one in call.text("roles").split(",") if (role := one.strip())]
+    made = await call.administration.tenants.create_tenant(call.text("name"), admin_roles=roles)
+    return Done(url("tenant", tenant=made.name), f"Created the tenant {made.name}.")
+
+
+async def _create_namespace(call: Call) -> Done:
+    tenants = call.administration.tenants
+    made = await tenants.create_namespace(call.resource.tenant, call.text("name"))
+    return Done(url("namespace", namespace=made.name), f"Created the namespace {made.name}.")
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    kind, content = ("namespace", "topics") if call.namespace else ("tenant", "namespaces")
+    own = f"settings{', consumer groups, exchanges' * bool(call.namespace)} and permissions"
+    return Question(
+        f"Delete the {kind} {call.namespace or call.resource.tenant}?",
+        f"This deletes its {own}, and no messages: a {kind} that still has {content} cannot be"
+        " deleted.",
+        f"Delete {kind}",
+    )
+
+
+async def _delete_tenant(call: Call) -> Done:
+    await call.administration.tenants.delete_tenant(call.resource.tenant)
+    return Done(url("tenants"), f"Deleted the tenant {call.resource.tenant}.")
+
+
+async def _delete_namespace(call: Call) -> Done:
+    resource = call.resource
+    await call.administration.namespace_deletion.delete(resource.tenant, resource.namespace)
+    return Done(url("tenant", tenant=resource.tenant), f"Deleted the namespace {call.namespace}.")
+
+
+def _target(call: Call) -> tuple[dict[str, str], str]:
+    """Return what a grant applies to, and the page that lists it."""
+    if not call.namespace:
+        return {"tenant": call.resource.tenant}, url("tenant", tenant=call.resource.tenant)
+    page = url("namespace", namespace=call.namespace)
+    if local := call.text("local"):
+        domain = "non-persistent" if call.text("domain") == "non-persistent" else "persistent"
+        return {"topic": f"{domain}://{call.namespace}/{local}"}, page
+    return {"namespace": call.namespace}, page
+
+
+async def _grant(call: Call) -> Done:
+    (target, page), role = _target(call), call.text("role")
+    await call.administration.permissions.grant(
+        role, call.text("actions").split(","), subscription_prefix=call.text("prefix"), **target
+    )
+    return Done(page, f"Granted {call.text('actions').replace(',', ' and ')} to {role}.")
+
+
+async def _ask_to_revoke(call: Call) -> Question:
+    return Question(
+        f"Revoke the permission of {call.text('role')}?",
+        "Its clients are disconnected unless another permission covers them. No messages are lost.",
+        "Revoke",
+    )
+
+
+async def _revoke(call: Call) -> Done:
+    target, page = _target(call)
+    await call.administration.permissions.revoke(call.query.get("role", ""), **target)
+    return Done(page, f"Revoked the permission of {call.text('role')}.")
+
+
+PAGES: Final = (
+    Page("tenants", "cluster.get", _tenants),
+    Page("tenant", "namespaces.list", _tenant, TENANT),
+    Page("namespace", "topics.list", _namespace, NAMESPACE),
+)
+ACTIONS: Final = (
+    Action("create-tenant", "tenants.create", _create_tenant),
+    Action("delete-tenant", "tenants.delete", _delete_tenant, TENANT, _ask_to_delete),
+    Action("create-namespace", "namespaces.create", _create_namespace, TENANT),
+    Action("delete-namespace", "namespaces.delete", _delete_namespace, NAMESPACE, _ask_to_delete),
+    Action("grant-tenant", "permissions.set", _grant, TENANT),
+    Action("revoke-tenant", "permissions.set", _revoke, TENANT, _ask_to_revoke),
+    Action("grant", "permissions.set", _grant, NAMESPACE),
+    Action("revoke", "permissions.set", _revoke, NAMESPACE, _ask_to_revoke),
+)

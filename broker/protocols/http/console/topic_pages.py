@@ -1,0 +1,234 @@
+"""The list of topics, one topic, and its ledgers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+from broker.access.rules import STATS
+from broker.protocols.http.console.charts import stripes_of
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    NAMESPACE,
+    TOPIC,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.service.doctor.findings import counted, short_name
+from broker.service.monitoring.usage import TopicUsage
+from magnetar.admin.topic_values import ConsumerStats, LedgerSpace
+from magnetar.topic import TopicName
+from metadata.ledgers import LedgerMetadata, LedgerState
+
+SHORT_PAGE_ROWS: Final = 20
+"""The length of a list on a page that has several."""
+MAX_FRAGMENTS: Final = 5
+"""The number of fragments that are drawn for one ledger."""
+
+
+class FragmentRow(NamedTuple):
+    first_entry: int
+    last_entry: int | None
+    """None in the last fragment of an open ledger."""
+    stripes: dict[str, str]
+
+
+class LedgerRow(NamedTuple):
+    partition: int
+    space: LedgerSpace
+    record: LedgerMetadata | None
+    fragments: list[FragmentRow]
+
+
+def topic_listing(call: Call, topics: Iterable[TopicUsage], sort: str = "") -> Listing[TopicUsage]:
+    columns = {
+        "name": lambda one: one.name.partition("://")[2],
+        "in": lambda one: one.incoming_per_second,
+        "out": lambda one: one.outgoing_per_second,
+        "backlog": lambda one: one.backlog_messages,
+        "storage": lambda one: one.storage_bytes,
+        "consumers": lambda one: one.consumers,
+        "delayed": lambda one: one.scheduled_messages,
+        "dead": lambda one: one.dead_letters,
+    }
+    return Listing("topics", topics, call.query, columns, sort)
+
+
+def consumer_listing(
+    call: Call, consumers: Iterable[tuple[str, ConsumerStats]]
+) -> Listing[tuple[str, ConsumerStats]]:
+    """List consumers with their subscriptions' names, one row for all partitions of each."""
+    merged: dict[tuple[str, str], ConsumerStats] = {}
+    for subscription, one in consumers:
+        if (other := merged.get((subscription, one.name))) is not None:
+            one = ConsumerStats(
+                one.name,
+                one.consumer_id,
+                one.permits + other.permits,
+                one.delivered_messages + other.delivered_messages,
+                one.unacknowledged_messages + other.unacknowledged_messages,
+                one.active or other.active,
+                one.protocol,
+            )
+        merged[subscription, one.name] = one
+    rows = [(subscription, one) for (subscription, _), one in merged.items()]
+    columns = {
+        "name": lambda one: one[1].name,
+        "unacknowledged": lambda one: one[1].unacknowledged_messages,
+        "delivered": lambda one: one[1].delivered_messages,
+    }
+    return Listing("consumers", rows, call.query, columns, page_rows=SHORT_PAGE_ROWS)
+
+
+async def _topics(call: Call) -> Values:
+    usage = await call.administration.cluster.usage()
+    return {"usage": usage, **await topic_table(call, usage.topics)}
+
+
+async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
+    """List the topics. The internal ones are left out, unless the query has `internal`."""
+    internal = await call.broker.internal_topics.among(one.name for one in topics)
+    is_asked = bool(call.query.get("internal"))
+    shown = [one for one in topics if is_asked or one.name not in internal]
+    return {"topics": topic_listing(call, shown), "internal": internal, "shows_internal": is_asked}
+
+
+async def _topic(call: Call) -> Values:
+    api, query = call.administration, call.query
+    stats = await api.topics.topics.stats(call.topic)
+    producers = {one.name: one for one in stats.producers}
+    return {
+        "stats": stats,
+        "size": sum(not one.draining for one in stats.partitions),
+        "own_subscriptions": {
+            one.name
+            for one in stats.subscriptions
+            if await call.may("subscriptions.stats", replace(call.resource, subscription=one.name))
+        },
+        "findings": api.diagnosis.of_topics([stats])[:SHORT_PAGE_ROWS],
+        "subscriptions": Listing(
+            "subscriptions",
+            stats.subscriptions,
+            query,
+            {
+                "name": lambda one: one.name,
+                "backlog": lambda one: one.backlog_messages,
+                "age": lambda one: -(one.oldest_backlog_ms or 1 << 62),
+                "out": lambda one: one.outgoing.messages_per_second,
+            },
+            page_rows=SHORT_PAGE_ROWS,
+        ),
+        "consumers": consumer_listing(
+            call, ((each.name, one) for each in stats.subscriptions for one in each.consumers)
+        ),
+        "producers": Listing(
+            "producers",
+            producers.values(),
+            query,
+            {"name": lambda one: one.name},
+            page_rows=SHORT_PAGE_ROWS,
+        ),
+        "partitions": Listing(
+            "partitions",
+            enumerate(stats.partitions),
+            query,
+            {
+                "owner": lambda one: one[1].owner,
+                "number": lambda one: one[0],
+                "in": lambda one: one[1].incoming.messages_per_second,
+                "storage": lambda one: one[1].storage_bytes,
+            },
+            "number",
+            SHORT_PAGE_ROWS,
+        ),
+    }
+
+
+async def _storage(call: Call) -> Values:
+    api = call.administration
+    report = await api.topics.topics.why_space(call.topic)
+    spaces = [
+        (TopicName.parse(part.topic).partition, one)
+        for part in report.partitions or (report,)
+        for one in part.ledgers
+    ]
+    columns = {
+        "use": lambda one: one[1].use,
+        "ledger": lambda one: one[1].ledger_id,
+        "size": lambda one: one[1].size_bytes,
+    }
+    listing = Listing("ledgers", spaces, call.query, columns, "-ledger", SHORT_PAGE_ROWS)
+    records = await asyncio.gather(*(api.cluster.ledger(one.ledger_id) for _, one in listing.rows))
+    states = {one.bookie_id: one.state for one in await api.members.bookies()}
+    rows = [
+        LedgerRow(partition, space, record, _fragments(space, record) if record else [])
+        for (partition, space), record in zip(listing.rows, records, strict=True)
+    ]
+    used = {name for row in rows for one in row.fragments for name in one.stripes}
+    return {
+        "report": report,
+        "ledgers": listing,
+        "rows": rows,
+        "bookies": {name: states.get(name, "down") for name in sorted(used)},
+    }
+
+
+def _fragments(space: LedgerSpace, record: LedgerMetadata) -> list[FragmentRow]:
+    is_closed, rows = record.state is LedgerState.CLOSED, []
+    for fragment, following in zip_longest(record.fragments, record.fragments[1:]):
+        last = following.first_entry - 1 if following else record.last_entry if is_closed else None
+        end = last + 1 if last is not None else space.entries if space.entries >= 0 else 1 << 62
+        stripes = stripes_of(record, fragment, end - fragment.first_entry)
+        rows.append(FragmentRow(fragment.first_entry, last, stripes))
+    return rows[-MAX_FRAGMENTS:]
+
+
+async def _create(call: Call) -> Done:
+    made = await call.administration.topics.topics.create(
+        f"persistent://{call.namespace}/{call.text('name')}", call.number("partitions", 0)
+    )
+    return Done(url("topic", topic=made.name), f"Created the topic {short_name(made.name)}.")
+
+
+async def _resize(call: Call) -> Done:
+    topic = await call.administration.topics.topics.resize(call.topic, call.number("partitions", 0))
+    size = counted(topic.partitions, "partition")
+    return Done(url("topic", topic=topic.name), f"{short_name(topic.name)} now has {size}.")
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    stats = await call.administration.topics.topics.stats(call.topic)
+    stored = counted(stats.messages, "message") if stats.messages >= 0 else "all its messages"
+    if stats.scheduled_messages:
+        stored += f", {counted(stats.scheduled_messages, 'delayed message')}"
+    return Question(
+        f"Delete {short_name(call.topic)}?",
+        f"This deletes {stored} and {counted(len(stats.subscriptions), 'subscription')}, and"
+        " disconnects its clients. It cannot be undone.",
+        "Delete topic",
+    )
+
+
+async def _delete(call: Call) -> Done:
+    await call.administration.topics.topics.delete(call.topic, force=True)
+    return Done(url("namespace", namespace=call.namespace), f"Deleted {short_name(call.topic)}.")
+
+
+PAGES: Final = (
+    Page("topics", "cluster.diagnose", _topics),
+    Page("topic", STATS, _topic, TOPIC),
+    Page("storage", STATS, _storage, TOPIC),
+)
+ACTIONS: Final = (
+    Action("create-topic", "topics.create", _create, NAMESPACE),
+    Action("resize-topic", "topics.resize", _resize, TOPIC),
+    Action("delete-topic", "topics.delete", _delete, TOPIC, _ask_to_delete),
+)

@@ -1,0 +1,291 @@
+"""The metrics of a broker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import asdict, replace
+from typing import Final
+
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from broker.features.queues.dead_letters import ExchangeDeadLetters
+from broker.protocols.handler import HandlerContext
+from broker.protocols.http.dispatch_metrics import dispatch_metrics
+from broker.protocols.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
+from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
+from broker.service.broker import Broker
+from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
+from serverlib.metric_table import MetricTable, Value
+
+BROKER_METRICS: Final = MetricTable(
+    "magnetar_broker_",
+    {
+        "State": {
+            "serving": "1 while this broker is registered and serves clients.",
+            "topics": "Topics loaded on this broker.",
+            "subscriptions": "Subscriptions of the loaded topics.",
+            "producers": "Connected producers.",
+            "consumers": "Connected consumers.",
+            "streams": "Open gRPC streams from clients.",
+            "relays": "Streams forwarded to another broker because the client cannot reach it.",
+            "topic_watchers": "Clients that watch for created and deleted topics.",
+            "takeovers_total": "Topics taken over from brokers that stopped responding.",
+            "hand_offs_total": "Topics handed over to another broker.",
+            "failed_hand_offs_total": "Hand-offs that were refused or did not finish.",
+            "failed_topics_total": "Topics closed because their data could not be written."
+            " They open again at the next request.",
+            "gateway_requests_total": "Requests to publish or consume over HTTP or plain gRPC.",
+            "gateway_failed_requests_total": "Gateway requests that returned an error.",
+            "admin_calls_total": "Administration calls.",
+            "admin_failed_calls_total": "Administration calls that returned an error.",
+        },
+        "Publishing": {
+            "published_messages_total": "Messages published."
+            " A delayed message counts when it is accepted, not again when it is due.",
+            "published_batches_total": "Batches published.",
+            "published_bytes_total": "Bytes published.",
+            "duplicate_batches_total": "Batches received again that were already stored."
+            " They are acknowledged and not stored twice.",
+            "refused_batches_total": "Batches refused with an error to the producer.",
+            "pending_publish_bytes": "Bytes sent to bookies and not acknowledged yet.",
+            "blocked_topics": (
+                "Topics that cannot store messages because too few bookies are writable."
+            ),
+            "held_topics": "Topics whose producers wait because the backlog quota is reached.",
+            "sources": "Producer names remembered to recognize duplicates.",
+            "forgotten_sources": (
+                "Generated producer names forgotten since their topics were loaded."
+            ),
+        },
+        "Storage and memory": {
+            "stored_bytes": "Bytes of the loaded topics' entries, counting one copy.",
+            "tail_cache_bytes": "Memory used to cache the newest entries for consumers.",
+            "tail_cache_entries": "Entries in the tail cache.",
+            "cursor_chunks": "Blocks of memory that record individual acknowledgements.",
+        },
+        "Consuming": {
+            "backlog_messages": "Messages not acknowledged yet, summed over all subscriptions."
+            " Each unloaded topic counts at one broker.",
+            "unacknowledged_messages": "Messages delivered to consumers and not acknowledged yet.",
+            "in_flight_entries": "Entries delivered to consumers and not fully acknowledged yet.",
+            "waiting_messages{wait}": (
+                "Messages waiting to be delivered. `again`: redelivered as soon as a consumer"
+                " takes them; `delayed`: redelivered later; `set_aside`: skipped until their key"
+                " or consumer is free; `dead_letter`: on their way to the dead-letter topic."
+            ),
+            "waiting_entries": "Entries with messages that wait to be delivered.",
+            "bounded_subscriptions{bound}": "Subscriptions that have reached a limit, by limit.",
+            "ordered_keys": "Keys with messages that are delivered, waiting or failed.",
+            "held_keys": (
+                "Keys whose messages wait until a failed message with the same key succeeds."
+            ),
+            "pull_sessions": "Clients that fetch messages by pulling.",
+            "pull_leased_entries": "Entries fetched by pulling and not acknowledged yet.",
+            "expired_messages": "Messages dropped because their time to live ended,"
+            " since their topics were loaded.",
+            "evicted_messages": "Messages dropped unread to keep a backlog quota,"
+            " since their topics were loaded.",
+            "dropped_messages_total": "Messages of non-persistent topics dropped"
+            " before every subscription acknowledged them.",
+        },
+        "Dead letters": {
+            "forwarded_messages_total": "Messages copied to another topic,"
+            " such as a dead-letter topic.",
+            "forward_failures_total": "Failed attempts to copy messages to another topic.",
+            "forward_waiting_messages": "Messages waiting to be copied to another topic.",
+            "forward_problems": (
+                "Subscriptions whose messages cannot be copied to another topic now."
+            ),
+            "shortened_reasons": (
+                "Failure reasons truncated to save memory, since their topics were loaded."
+            ),
+        },
+        "Exchanges and queues": {
+            "routed_messages_total": "Messages published to an exchange that matched a queue.",
+            "unroutable_messages_total": "Messages published to an exchange that matched no queue.",
+            "queue_refused_messages_total": "Attempts to store a routed message or a dead letter"
+            " that a queue refused.",
+            "queue_dead_lettered_messages_total": "Messages routed to a dead-letter exchange.",
+            "queue_discarded_messages_total": "Messages that were rejected, expired or over a"
+            " length limit, and that no queue took as dead letters.",
+            "queue_dead_letter_problems": "Queues whose dead letters cannot be published now.",
+        },
+        "MQTT": {
+            "mqtt_connections": "MQTT clients, at any broker, of the topics that this broker owns.",
+            "mqtt_sessions": "Sessions of those topics, including their shared subscriptions.",
+            "mqtt_queued_messages": "Messages in the queues of those sessions.",
+            "mqtt_retained_bytes": "Memory of those topics' retained messages.",
+            "mqtt_refused_messages_total": "Messages and wills that a topic or a limit refused.",
+            "mqtt_expired_messages_total": "Messages that expired in the queue of a session.",
+            "mqtt_deleted_messages_total": "Queued messages that were deleted from their topic, by"
+            " a truncation or a quota, before they were sent.",
+            "mqtt_expired_sessions_total": "Sessions that stayed offline beyond their expiry.",
+        },
+        "Compaction": {
+            "compacting_topics": "Topics whose compaction is running.",
+            "compaction_failing_topics": "Topics whose last compaction failed. It is retried.",
+            "compacted_bytes": "Bytes of the loaded topics' compacted messages, counting one copy.",
+            "uncompacted_bytes": "Bytes that compacted topics have stored since their compaction.",
+        },
+        "Transactions": {
+            "transactions_committed_total": "Transactions that this broker has committed.",
+            "transactions_aborted_total": "Transactions aborted, for any reason.",
+            "transactions_timed_out_total": "Transactions aborted because of their timeout.",
+            "unfinished_transactions": "Transactions that are open, or not ended in all topics.",
+            "unstable_messages": "Messages that consumers wait for because of open transactions.",
+        },
+        "Delayed messages": {
+            "scheduled_messages": "Delayed messages that are not due yet.",
+            "schedule_scheduled_messages_total": "Delayed messages accepted.",
+            "schedule_fired_messages_total": "Delayed messages that became due.",
+            "schedule_fired_entries_total": "Entries written for messages that became due.",
+            "schedule_cancelled_messages_total": "Delayed messages cancelled.",
+            "schedule_moved_messages_total": "Delayed messages moved to another time.",
+            "schedule_memory_bytes": "Memory used by delayed messages.",
+            "schedule_held_topics": "Topics whose producers wait"
+            " because delayed messages use too much memory.",
+            "blocked_schedules": "Topics whose delayed messages cannot be stored"
+            " because too few bookies are writable.",
+        },
+    },
+)
+
+
+class BrokerMetrics(Collector):
+    """Collects the broker's metrics at scrape time.
+
+    `others` are the collectors of other components in this process.
+    """
+
+    def __init__(
+        self, context: Callable[[], HandlerContext | None], others: Sequence[Collector]
+    ) -> None:
+        self._others = others
+        self._context = context
+
+    def collect(self) -> Iterator[Metric]:
+        context = self._context()
+        if context is None:
+            yield from BROKER_METRICS.families({"serving": 0})
+            return
+        broker, handlers = context.broker, [handler.counters for handler in context.handlers]
+        topics = broker.registry.all()
+        subscriptions = [one for topic in topics for one in topic.subscriptions()]
+        unloaded = [one for one in broker.inventory.unloaded() if not broker.registry.get(one[0])]
+        values: dict[str, Value] = {
+            **_totals(broker),
+            **_of_topics(topics),
+            **_of_compactions(topics),
+            **_of_mqtt(broker, topics),
+            **_of_queues(broker, subscriptions),
+            **_of_subscriptions(subscriptions),
+            **dispatch_metrics(subscriptions),
+            "backlog_messages": sum(one.backlog_messages for one in subscriptions)
+            + sum(state.backlog_messages for _, state in unloaded),
+            "schedule_held_topics": broker.parts.schedule_memory.held_topics,
+            "topic_watchers": broker.parts.topic_watches.watchers,
+            "tail_cache_bytes": broker.parts.cache.size_bytes,
+            "tail_cache_entries": len(broker.parts.cache),
+            "relays": sum(one.relays for one in handlers),
+            "streams": sum(one.streams for one in handlers),
+            "gateway_requests_total": context.gateway.requests_total,
+            "gateway_failed_requests_total": context.gateway.failed_requests_total,
+            "admin_calls_total": sum(one.admin_calls for one in handlers),
+            "admin_failed_calls_total": sum(one.admin_failed_calls for one in handlers),
+            "serving": broker.serving,
+        }
+        snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
+        snapshot.add_unloaded(unloaded, broker.settings.metrics)
+        yield from BROKER_METRICS.families(values)
+        yield from TOPIC_METRICS.families(
+            snapshot.values | snapshot.discarded(broker.parts.site.discarded)
+        )
+        named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
+        yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
+        for other in self._others:
+            yield from other.collect()
+
+
+def _totals(broker: Broker) -> dict[str, Value]:
+    counted = asdict(broker.parts.counters)
+    counted |= {f"schedule_{name}": value for name, value in counted.pop("schedules").items()}
+    counted |= asdict(broker.parts.forwarding.counters)
+    decided = asdict(broker.parts.transactions.counters)
+    counted |= {f"transactions_{name}": value for name, value in decided.items()}
+    counted["takeovers"] = broker.parts.ownership.takeovers_total
+    counted["hand_offs"] = broker.balancer.hand_offs.completed
+    counted["failed_hand_offs"] = broker.balancer.hand_offs.failed
+    return {f"{name}_total": value for name, value in counted.items()}
+
+
+def _of_topics(topics: list[Topic]) -> dict[str, Value]:
+    return {
+        "topics": len(topics),
+        "producers": sum(len(one.publishing.producers) for one in topics),
+        "pending_publish_bytes": sum(one.publishing.pending_bytes for one in topics),
+        "blocked_topics": sum(one.log.managed.blocked_reason is not None for one in topics),
+        "stored_bytes": sum(one.log.managed.size_bytes for one in topics),
+        "unfinished_transactions": sum(len(one.state.transactions.unfinished) for one in topics),
+        "unstable_messages": sum(
+            one.log.messages_between(one.log.stable_ordinal, one.log.end_ordinal) for one in topics
+        ),
+        "held_topics": sum(one.publish_gate.holds for one in topics),
+        "evicted_messages": sum(sum(one.quota.evicted.values()) for one in topics),
+        "scheduled_messages": sum(one.schedule.count for one in topics),
+        "schedule_memory_bytes": sum(one.schedule.memory_bytes for one in topics),
+        "blocked_schedules": sum(one.schedule.blocked_reason is not None for one in topics),
+        "forward_waiting_messages": sum(one.forward_queues.waiting_messages for one in topics),
+        "forward_problems": sum(len(one.forward_queues.problems) for one in topics),
+        "pull_sessions": sum(len(one.pulls) for one in topics),
+        "pull_leased_entries": sum(one.pulls.leased_entries for one in topics),
+        "sources": sum(len(one.state.sources) for one in topics),
+        "forgotten_sources": sum(one.state.sources.forgotten_total for one in topics),
+    }
+
+
+def _of_queues(broker: Broker, subscriptions: Sequence[Subscription]) -> dict[str, Value]:
+    counters = broker.exchanges.router.counters
+    letters = [one.overrides.dead_letters for one in subscriptions if one.overrides]
+    return {
+        "routed_messages_total": counters.routed,
+        "unroutable_messages_total": counters.unroutable,
+        "queue_refused_messages_total": counters.refused,
+        "queue_dead_lettered_messages_total": counters.dead_lettered,
+        "queue_discarded_messages_total": counters.discarded,
+        "queue_dead_letter_problems": sum(
+            isinstance(one, ExchangeDeadLetters) and bool(one.problem) for one in letters
+        ),
+    }
+
+
+def _of_mqtt(broker: Broker, topics: list[Topic]) -> dict[str, Value]:
+    stores = [one.state.mqtt for one in topics if one.state.mqtt is not None]
+    counters = asdict(broker.parts.mqtt_counters)
+    return {
+        "mqtt_connections": sum(one.mqtt.connections for one in topics if one.mqtt is not None),
+        "mqtt_sessions": sum(len(one.sessions) for one in stores),
+        "mqtt_queued_messages": sum(one.queued_messages for one in stores),
+        "mqtt_retained_bytes": sum(one.retained_bytes for one in stores),
+        **{f"mqtt_{name}_total": value for name, value in counters.items()},
+    }
+
+
+def _of_compactions(topics: list[Topic]) -> dict[str, Value]:
+    states = [state for one in topics if (state := one.compactor.stats()) is not None]
+    return {
+        "compacting_topics": sum(one.status == "RUNNING" for one in states),
+        "compaction_failing_topics": sum(bool(one.last_error) for one in states),
+        "compacted_bytes": sum(one.storage_bytes for one in states),
+        "uncompacted_bytes": sum(one.uncompacted_bytes for one in states),
+    }
+
+
+def _of_subscriptions(subscriptions: list[Subscription]) -> dict[str, Value]:
+    return {
+        "subscriptions": len(subscriptions),
+        "consumers": sum(len(one.consumers) for one in subscriptions),
+        "expired_messages": sum(one.expiry.expired_messages for one in subscriptions),
+        "cursor_chunks": sum(one.cursor.chunk_count for one in subscriptions),
+    }

@@ -1,0 +1,276 @@
+"""The calls of Confluent's API. Each returns the JSON values of its response."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from broker.access.rules import FIND_SCHEMA, GET_SCHEMA, REGISTER_SCHEMA
+from broker.protocols.http.registry.call import Call
+from broker.schemas.confluent import changes
+from broker.schemas.confluent.conversion import CONFLUENT_TYPES, TYPES, text_of
+from broker.schemas.confluent.errors import Code, Missing, Refused
+from broker.schemas.confluent.names import ALL_CONTEXTS, DEFAULT_CONTEXT, topic_of
+from broker.schemas.confluent.registration import Registrar
+from broker.schemas.confluent.settings import POLICY, level_name, parse_level, parse_mode
+from broker.schemas.confluent.subjects import Version, pick
+from magnetar.abridge import quoted
+from metadata.schema_ids import IdentifiedSchema
+
+MAX_LISTED_SCHEMAS: Final = 1_000
+MAX_LISTED_BYTES: Final = 32 << 20
+
+
+class Route(NamedTuple):
+    method: str
+    path: str
+    operation: str
+    handler: Callable[[Call], Awaitable[object]]
+    is_audited: bool = False
+
+
+class Text(NamedTuple):
+    """A response that is a schema's text itself."""
+
+    text: str
+
+
+def _schema_fields(call: Call, one: IdentifiedSchema) -> dict[str, object]:
+    fields: dict[str, object] = {}
+    if one.schema.type != "AVRO":
+        fields["schemaType"] = CONFLUENT_TYPES[one.schema.type]
+    if one.references:
+        fields["references"] = [reference._asdict() for reference in one.references]
+    return {**fields, "schema": text_of(one, call.query.get("format", ""))}
+
+
+async def _version_fields(call: Call, one: Version) -> dict[str, object]:
+    schema_id, schema = await call.subjects.described(one)
+    fields = {"subject": one.subject.name, "version": one.number, "id": schema_id}
+    return {**fields, **_schema_fields(call, schema)}
+
+
+def _is_listed(call: Call, is_deleted: bool) -> bool:
+    if call.flag("deletedOnly") or call.flag("deleted_only"):  # Python's client sends the latter
+        return is_deleted
+    return call.flag("deleted") or not is_deleted
+
+
+async def _with_prefix(call: Call) -> list[Version]:
+    prefix = call.query.get("subjectPrefix", "")
+    prefix = prefix.removeprefix(ALL_CONTEXTS).removeprefix(DEFAULT_CONTEXT)
+    return [one async for one in call.subjects.scan(lambda name: name.startswith(prefix))]
+
+
+async def _root(_: Call) -> object:
+    return {}
+
+
+async def _types(_: Call) -> object:
+    return [*TYPES]
+
+
+async def _contexts(_: Call) -> object:
+    return ["."]
+
+
+async def _list_subjects(call: Call) -> object:
+    deleted: dict[str, bool] = {}
+    for one in await _with_prefix(call):
+        deleted[one.subject.name] = deleted.get(one.subject.name, True) and one.stored.deleted
+    return call.page([name for name in deleted if _is_listed(call, deleted[name])])
+
+
+async def _list_schemas(call: Call) -> object:
+    versions = [one for one in await _with_prefix(call) if _is_listed(call, one.stored.deleted)]
+    if call.flag("latestOnly"):
+        versions = [*{one.subject: one for one in versions}.values()]
+    page = call.page(versions)
+    size = sum(len(one.stored.schema.definition) for one in page)
+    if len(page) > MAX_LISTED_SCHEMAS or size > MAX_LISTED_BYTES:
+        raise Refused(
+            Code.BAD_REQUEST,
+            f"{len(page):,} schemas of {size:,} bytes match, but a response has at most"
+            f" {MAX_LISTED_SCHEMAS:,} and {MAX_LISTED_BYTES:,} bytes; use offset and limit",
+        )
+    return [await _version_fields(call, one) for one in page]
+
+
+async def _by_id(call: Call) -> IdentifiedSchema:
+    name = call.query.get("subject", "").removeprefix(DEFAULT_CONTEXT)
+    return await call.subjects.by_id(call.schema_id, call.subjects.named(name) if name else None)
+
+
+async def _get_id(call: Call) -> object:
+    return _schema_fields(call, await _by_id(call))
+
+
+async def _get_id_text(call: Call) -> object:
+    return Text(text_of(await _by_id(call), call.query.get("format", "")))
+
+
+async def _users(call: Call) -> list[Version]:
+    users = await call.subjects.users_of(call.schema_id, (await _by_id(call)).key)
+    return [one for one in users if _is_listed(call, one.stored.deleted)]
+
+
+async def _subjects_of_id(call: Call) -> object:
+    return call.page(sorted({one.subject.name for one in await _users(call)}))
+
+
+async def _versions_of_id(call: Call) -> object:
+    return call.page([{"subject": v.subject.name, "version": v.number} for v in await _users(call)])
+
+
+async def _list_versions(call: Call) -> object:
+    versions = await call.subjects.versions(call.subject, _is_listed(call, True))
+    return call.page([one.number for one in versions if _is_listed(call, one.stored.deleted)])
+
+
+async def _version(call: Call) -> Version:
+    number = call.version
+    return pick(await call.subjects.versions(call.subject, call.flag("deleted")), number)
+
+
+async def _get_version(call: Call) -> object:
+    return await _version_fields(call, await _version(call))
+
+
+async def _get_version_text(call: Call) -> object:
+    _, schema = await call.subjects.described(await _version(call))
+    return Text(text_of(schema, call.query.get("format", "")))
+
+
+async def _referenced_by(call: Call) -> object:
+    found = await call.subjects.referring_to(call.subject, {(await _version(call)).number})
+    ids = {v.registration.schema_id for v in found if v.registration and not v.stored.deleted}
+    return call.page(sorted(ids))
+
+
+async def _lookup(call: Call) -> object:
+    found = await call.subjects.lookup(call.subject, call.submitted(), call.flag("deleted"))
+    return await _version_fields(call, found)
+
+
+async def _register(call: Call) -> object:
+    schema_id, number = call.optional_number("id"), call.optional_number("version")
+    # A migration copies the references of deleted versions too.
+    schema = await call.subjects.resolve(call.submitted(), deleted=schema_id is not None)
+    version = await Registrar(call.subjects, call.subject).register(schema, schema_id, number)
+    return {"id": (await call.subjects.described(version))[0]}
+
+
+async def _check(call: Call) -> object:
+    number, is_verbose = call.version if "version" in call.path else None, call.flag("verbose")
+    schema = await call.subjects.resolve(call.submitted())
+    conflict = await Registrar(call.subjects, call.subject).conflict(schema, number)
+    messages = {"messages": [conflict] if conflict else []} if is_verbose else {}
+    return {"is_compatible": not conflict, **messages}
+
+
+async def _delete_subject(call: Call) -> object:
+    return await changes.delete(call.subjects, call.subject, None, call.flag("permanent"))
+
+
+async def _delete_version(call: Call) -> object:
+    return (
+        await changes.delete(call.subjects, call.subject, call.version, call.flag("permanent"))
+    )[0]
+
+
+async def _get_config(call: Call) -> object:
+    subject = call.target
+    if subject and not call.flag("defaultToGlobal") and not await call.subjects.own_level(subject):
+        raise Missing(
+            Code.NO_SUBJECT_COMPATIBILITY,
+            f"subject {quoted(subject.name)} has no compatibility level of its own",
+        )
+    return {"compatibilityLevel": level_name(await call.subjects.level(subject))}
+
+
+async def _put_config(call: Call) -> object:
+    for name, value in call.body.items():
+        # Schemas are always compared in a normalized form.
+        if value and name not in ("compatibility", "compatibilityLevel", "normalize"):
+            raise Refused(Code.INVALID_COMPATIBILITY, f"{quoted(name)} is not supported; omit it")
+    level = parse_level(call.body.get("compatibility") or call.body.get("compatibilityLevel"))
+    await _set_level(call, level.value)
+    return {"compatibility": level_name(level)}
+
+
+async def _delete_config(call: Call) -> object:
+    before = await _get_config(call)
+    await _set_level(call, None)
+    return before
+
+
+async def _set_level(call: Call, level: str | None) -> None:
+    await call.subjects.check_not_read_only(call.target)
+    if call.target is None:
+        tenant, namespace = call.subjects.namespace.tenant, call.subjects.namespace.namespace
+        await call.api.tenants.change_namespace_policies(tenant, namespace, {POLICY: level})
+    elif topic := topic_of(call.target):
+        await call.api.tenants.change_topic_policies(topic, {POLICY: level})
+    else:
+        await changes.store_level(call.subjects, call.target, level or "")
+
+
+async def _get_mode(call: Call) -> object:
+    subject, histories = call.target, call.subjects.histories
+    if subject and not call.flag("defaultToGlobal") and not (await histories.read(subject)).mode:
+        raise Missing(
+            Code.NO_SUBJECT_MODE, f"subject {quoted(subject.name)} has no mode of its own"
+        )
+    return {"mode": await call.subjects.mode(subject)}
+
+
+async def _put_mode(call: Call) -> object:
+    mode = parse_mode(call.body.get("mode"))
+    await changes.set_mode(call.subjects, call.target, mode, call.flag("force"))
+    return {"mode": mode}
+
+
+async def _delete_mode(call: Call) -> object:
+    before = await _get_mode(call)
+    await changes.set_mode(call.subjects, call.target, None)
+    return before
+
+
+_ID: Final = "schemas/ids/{id}"
+_SUBJECT: Final = "subjects/{subject}"
+_VERSION: Final = "subjects/{subject}/versions/{version}"
+
+ROUTES: Final = (
+    Route("GET", "", FIND_SCHEMA, _root),
+    Route("GET", "contexts", FIND_SCHEMA, _contexts),
+    Route("GET", "schemas/types", FIND_SCHEMA, _types),
+    Route("GET", "schemas", GET_SCHEMA, _list_schemas),
+    Route("GET", _ID, FIND_SCHEMA, _get_id),
+    Route("GET", f"{_ID}/schema", FIND_SCHEMA, _get_id_text),
+    Route("GET", f"{_ID}/subjects", FIND_SCHEMA, _subjects_of_id),
+    Route("GET", f"{_ID}/versions", FIND_SCHEMA, _versions_of_id),
+    Route("GET", "subjects", GET_SCHEMA, _list_subjects),
+    Route("POST", _SUBJECT, GET_SCHEMA, _lookup),
+    Route("DELETE", _SUBJECT, "schemas.delete", _delete_subject, True),
+    Route("GET", f"{_SUBJECT}/versions", GET_SCHEMA, _list_versions),
+    Route("POST", f"{_SUBJECT}/versions", REGISTER_SCHEMA, _register, True),
+    Route("GET", _VERSION, GET_SCHEMA, _get_version),
+    Route("DELETE", _VERSION, "schemas.delete", _delete_version, True),
+    Route("GET", f"{_VERSION}/schema", GET_SCHEMA, _get_version_text),
+    Route("GET", f"{_VERSION}/referencedby", GET_SCHEMA, _referenced_by),
+    Route("POST", f"compatibility/{_SUBJECT}/versions", "schemas.check", _check),
+    Route("POST", f"compatibility/{_VERSION}", "schemas.check", _check),
+    *(
+        route
+        for name, get, put, delete in (
+            ("config", _get_config, _put_config, _delete_config),
+            ("mode", _get_mode, _put_mode, _delete_mode),
+        )
+        for path in (name, f"{name}/{{subject}}")
+        for route in (
+            Route("GET", path, GET_SCHEMA, get),
+            Route("PUT", path, "schemas.configure", put, True),
+            Route("DELETE", path, "schemas.configure", delete, True),
+        )
+    ),
+)

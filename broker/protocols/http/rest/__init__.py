@@ -1,0 +1,21 @@
+"""Administration over HTTP, with the paths, bodies and status codes of Pulsar's v2 REST API.
+
+Each endpoint is a `Route` object in a table. Its handler only converts names and units, and calls
+`broker.service.administration` to do the work.
+
+Modules, in reading order:
+
+- `route`: the classes for an endpoint and for a parsed request
+- `routes`: the table of all routes
+- `api`: adds the API to the HTTP server, and loads it on first use
+- `serving`: matches, parses and runs a request
+- `path_parts`, `fields`, `models`: validate paths, queries and bodies
+- `refusals`, `unsupported`: convert errors to responses
+- `clusters`, `tenants`, `topics`, `subscriptions`, `backlogs`, `schedule`, `dead_letters`,
+  `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,
+  `transactions`, `exchanges`: the routes, by subject
+- `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead
+- `pulsar_policies`, `quotas`, `statistics`, `messages`, `urls`: convert to Pulsar's formats
+- `paging`: splits long lists
+- `openapi`: generates the OpenAPI document
+"""

@@ -1,0 +1,95 @@
+"""Routes that act on all topics or subscriptions of a namespace."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Final
+
+from broker.protocols.http.rest.route import Call, Route
+from magnetar.errors import SubscriptionNotFound, TopicNotFound
+from magnetar.topic import TopicName
+
+NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
+
+
+async def _topics(call: Call) -> AsyncIterator[str]:
+    page = ""
+    while True:
+        found = await call.administration.topics.topics.list(call.namespace, page=page)
+        for topic in found.topics:
+            yield topic.name
+        page = found.next_page
+        if not page:
+            return
+
+
+async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
+    """Yield the (topic, subscription) pairs of the namespace.
+
+    If the request path names a subscription, yield only the pairs with that subscription name.
+    """
+    wanted = call.path.get("subscription")
+    async for topic in _topics(call):
+        try:
+            names = await call.administration.topics.subscriptions.list(topic)
+        except TopicNotFound:  # deleted meanwhile
+            continue
+        for name in names:
+            if wanted in (None, name):
+                yield topic, name
+
+
+async def _unload(call: Call) -> None:
+    async for topic in _topics(call):
+        if TopicName.parse(topic).persistent:
+            with contextlib.suppress(TopicNotFound):
+                await call.administration.topics.topics.unload(topic)
+
+
+async def _clear(call: Call) -> None:
+    async for topic, subscription in _subscriptions(call):
+        try:
+            await call.administration.topics.subscriptions.clear_backlog(topic, subscription)
+        except (SubscriptionNotFound, TopicNotFound):
+            continue
+
+
+async def _unsubscribe(call: Call) -> None:
+    async for topic, subscription in _subscriptions(call):
+        try:
+            await call.administration.topics.subscriptions.delete(topic, subscription)
+        except (SubscriptionNotFound, TopicNotFound):
+            continue
+
+
+ROUTES: Final = (
+    Route(
+        "PUT",
+        f"{NAMESPACE}/unload",
+        "topics.unload",
+        "Unload all topics of a namespace",
+        _unload,
+    ),
+    Route(
+        "POST",
+        f"{NAMESPACE}/clearBacklog",
+        "subscriptions.clear_backlog",
+        "Clear the backlog of all subscriptions in a namespace",
+        _clear,
+    ),
+    Route(
+        "POST",
+        f"{NAMESPACE}/clearBacklog/{{subscription}}",
+        "subscriptions.clear_backlog",
+        "Clear the backlog of one subscription on all topics of a namespace",
+        _clear,
+    ),
+    Route(
+        "POST",
+        f"{NAMESPACE}/unsubscribe/{{subscription}}",
+        "subscriptions.delete",
+        "Delete a subscription from all topics of a namespace",
+        _unsubscribe,
+    ),
+)

@@ -1,0 +1,311 @@
+"""Routes for exchanges, queues and bindings. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from dataclasses import asdict
+from http import HTTPStatus
+from typing import Any, Final, Literal
+
+from pydantic import Field
+
+from broker.access.rules import PRODUCE
+from broker.protocols.http.rest.models import Count, MapOf, Model
+from broker.protocols.http.rest.route import Call, Route
+from magnetar.admin.exchange_values import BindingInfo, ExchangeInfo, QueueInfo
+from magnetar.errors import InvalidArgument
+
+EXCHANGES: Final = "/admin/v2/exchanges/{tenant}/{namespace}"
+EXCHANGE: Final = EXCHANGES + "/{exchange}"
+QUEUES: Final = "/admin/v2/queues/{tenant}/{namespace}"
+QUEUE: Final = QUEUES + "/{queue}"
+
+
+class TopologyPage(Model):
+    """`page` is the `nextPage` of the previous response."""
+
+    page: str = ""
+
+
+class QueueSettings(Model):
+    """`arguments` are those of AMQP, such as `x-max-length`."""
+
+    durable: bool = True
+    auto_delete: bool = False
+    arguments: MapOf[str, Any] = Field(default_factory=dict)
+
+
+class ExchangeSettings(QueueSettings):
+    """`arguments` are those of AMQP, such as `alternate-exchange`."""
+
+    type: str = "direct"
+    internal: bool = False
+
+
+class Exchange(ExchangeSettings):
+    name: str
+
+
+class Queue(QueueSettings):
+    name: str
+    exclusive: bool
+    topic: str
+
+
+class QueueCounts(Model):
+    queue: Queue
+    messages: int
+    consumers: int
+    dead_letter_problem: str
+
+
+class BindingTarget(Model):
+    """`destination` is a queue, or with `toExchange` an exchange."""
+
+    destination: str
+    routing_key: str = ""
+    arguments: MapOf[str, Any] = Field(default_factory=dict)
+    to_exchange: bool = False
+
+
+class Binding(BindingTarget):
+    exchange: str
+
+
+class ExchangeList(Model):
+    exchanges: list[Exchange]
+    next_page: str
+
+
+class QueueList(Model):
+    queues: list[Queue]
+    next_page: str
+
+
+class BindingList(Model):
+    bindings: list[Binding]
+    next_page: str
+
+
+class ExchangeConditions(Model):
+    if_unused: bool = False
+
+
+class QueueConditions(ExchangeConditions):
+    if_empty: bool = False
+
+
+class MessageAddress(Model):
+    routing_key: str = ""
+    headers: MapOf[str, Any] = Field(default_factory=dict)
+
+
+class RouteQuestion(MessageAddress):
+    exchange: str
+
+
+class RoutedMessage(MessageAddress):
+    """A `ttlMs` of 0 means that the message does not expire."""
+
+    payload: str
+    encoding: Literal["text", "base64"] = "text"
+    priority: Count = 0
+    ttl_ms: Count = 0
+
+
+class ReachedQueues(Model):
+    """`queues` is empty if the message is unroutable."""
+
+    queues: list[str]
+
+
+class DeletedMessages(Model):
+    messages: int
+
+
+async def _exchanges(call: Call) -> ExchangeList:
+    found, page = await call.administration.exchanges.exchanges(call.namespace, call.query.page)
+    return ExchangeList(exchanges=[Exchange(**asdict(one)) for one in found], next_page=page)
+
+
+async def _exchange(call: Call) -> Exchange:
+    found = await call.administration.exchanges.exchange(call.namespace, call.path["exchange"])
+    return Exchange(**asdict(found))
+
+
+async def _create_exchange(call: Call) -> None:
+    info = ExchangeInfo(call.path["exchange"], **dict(call.body or ExchangeSettings()))
+    await call.administration.exchanges.create_exchange(call.namespace, info)
+
+
+async def _delete_exchange(call: Call) -> None:
+    await call.administration.exchanges.delete_exchange(
+        call.namespace, call.path["exchange"], if_unused=call.query.if_unused
+    )
+
+
+async def _bindings(call: Call) -> BindingList:
+    found, page = await call.administration.exchanges.bindings(call.namespace, call.query.page)
+    return BindingList(bindings=[Binding(**asdict(one)) for one in found], next_page=page)
+
+
+async def _bind(call: Call) -> None:
+    info = BindingInfo(call.path["exchange"], **dict(call.body))
+    await call.administration.exchanges.bind(call.namespace, info)
+
+
+async def _unbind(call: Call) -> None:
+    info = BindingInfo(call.path["exchange"], **dict(call.body))
+    await call.administration.exchanges.unbind(call.namespace, info)
+
+
+async def _route(call: Call) -> ReachedQueues:
+    exchanges, body = call.administration.exchanges, call.body
+    return ReachedQueues(
+        queues=await exchanges.route(call.namespace, body.exchange, body.routing_key, body.headers)
+    )
+
+
+async def _publish(call: Call) -> ReachedQueues:
+    body: RoutedMessage = call.body
+    try:
+        is_text = body.encoding == "text"
+        payload = body.payload.encode() if is_text else b64decode(body.payload, validate=True)
+    except ValueError:
+        raise InvalidArgument(f"the payload is not valid {body.encoding}") from None
+    queues = await call.administration.exchanges.publish(
+        call.namespace,
+        call.path["exchange"],
+        body.routing_key,
+        payload,
+        body.headers,
+        body.priority,
+        body.ttl_ms,
+    )
+    return ReachedQueues(queues=queues)
+
+
+async def _queues(call: Call) -> QueueList:
+    found, page = await call.administration.exchanges.queues(call.namespace, call.query.page)
+    return QueueList(queues=[Queue(**asdict(one)) for one in found], next_page=page)
+
+
+async def _queue(call: Call) -> QueueCounts:
+    found = await call.administration.exchanges.queue(call.namespace, call.path["queue"])
+    return QueueCounts(**asdict(found))
+
+
+async def _create_queue(call: Call) -> None:
+    info = QueueInfo(call.path["queue"], **dict(call.body or QueueSettings()))
+    await call.administration.exchanges.create_queue(call.namespace, info)
+
+
+async def _purge(call: Call) -> DeletedMessages:
+    count = await call.administration.exchanges.purge(call.namespace, call.path["queue"])
+    return DeletedMessages(messages=count)
+
+
+async def _delete_queue(call: Call) -> DeletedMessages:
+    count = await call.administration.exchanges.delete_queue(
+        call.namespace, call.path["queue"], **dict(call.query)
+    )
+    return DeletedMessages(messages=count)
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        EXCHANGES,
+        "exchanges.list",
+        "List the exchanges",
+        _exchanges,
+        ExchangeList,
+        query=TopologyPage,
+    ),
+    Route(
+        "POST",
+        EXCHANGES + "/route",
+        "exchanges.list",
+        "Find the queues that a message would reach",
+        _route,
+        ReachedQueues,
+        RouteQuestion,
+        is_audited=False,
+    ),
+    Route("GET", EXCHANGE, "exchanges.get", "Get an exchange", _exchange, Exchange),
+    Route(
+        "PUT",
+        EXCHANGE,
+        "exchanges.declare",
+        "Create an exchange, unless an equal one exists",
+        _create_exchange,
+        body=ExchangeSettings | None,
+    ),
+    Route(
+        "DELETE",
+        EXCHANGE,
+        "exchanges.delete",
+        "Delete an exchange with its bindings",
+        _delete_exchange,
+        query=ExchangeConditions,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/bindings/{tenant}/{namespace}",
+        "exchanges.list",
+        "List the bindings",
+        _bindings,
+        BindingList,
+        query=TopologyPage,
+    ),
+    Route("POST", EXCHANGE + "/bind", "exchanges.bind", "Add a binding", _bind, body=BindingTarget),
+    Route(
+        "POST",
+        EXCHANGE + "/unbind",
+        "exchanges.bind",
+        "Remove a binding",
+        _unbind,
+        body=BindingTarget,
+    ),
+    Route(
+        "POST",
+        EXCHANGE + "/publish",
+        PRODUCE,
+        "Publish a message, and return the queues that stored it",
+        _publish,
+        ReachedQueues,
+        RoutedMessage,
+        is_audited=False,
+    ),
+    Route(
+        "GET", QUEUES, "exchanges.list", "List the queues", _queues, QueueList, query=TopologyPage
+    ),
+    Route("GET", QUEUE, "queues.get", "Get a queue with its counts", _queue, QueueCounts),
+    Route(
+        "PUT",
+        QUEUE,
+        "queues.declare",
+        "Create a queue, unless an equal one exists",
+        _create_queue,
+        body=QueueSettings | None,
+    ),
+    Route(
+        "POST",
+        QUEUE + "/purge",
+        "queues.purge",
+        "Delete a queue's waiting messages",
+        _purge,
+        DeletedMessages,
+    ),
+    Route(
+        "DELETE",
+        QUEUE,
+        "queues.delete",
+        "Delete a queue with its messages and bindings",
+        _delete_queue,
+        DeletedMessages,
+        query=QueueConditions,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+)

@@ -1,0 +1,336 @@
+"""Routes that publish, receive and acknowledge messages, with JSON or raw bodies."""
+
+from __future__ import annotations
+
+import binascii
+from base64 import b64decode, b64encode
+from http import HTTPStatus
+from typing import Annotated, Any, Final, Literal
+
+from aiohttp import web
+from pydantic import BeforeValidator, ConfigDict, Field, Json
+from pydantic.alias_generators import to_camel
+
+from broker.access.rules import CONSUME, PRODUCE
+from broker.protocols.http.credentials import MESSAGING
+from broker.protocols.http.rest.messages import key_headers, property_headers
+from broker.protocols.http.rest.models import Checked, Count, ListOf, MapOf
+from broker.protocols.http.rest.route import BYTES, MessagingCall, Route
+from broker.service.gateway import values
+from magnetar.enums import ConsumerType, InitialPosition
+from magnetar.errors import InvalidArgument
+from magnetar.outgoing_message import OutgoingMessage
+
+_TOPIC: Final = MESSAGING + "v1/{domain}/{tenant}/{namespace}/{topic}"
+_SUBSCRIPTION: Final = _TOPIC + "/subscription/{subscription}"
+_TYPES: Final = {
+    "shared": ConsumerType.Shared,
+    "key_shared": ConsumerType.KeyShared,
+    "exclusive": ConsumerType.Exclusive,
+    "failover": ConsumerType.Failover,
+    "broadcast": ConsumerType.Broadcast,
+}
+_LOWER: Final = BeforeValidator(lambda text: text.lower() if isinstance(text, str) else text)
+
+
+class _Model(Checked):
+    """Unlike `Model`, it refuses a number for a text: the payload 1.10 would become "1.1"."""
+
+    model_config = ConfigDict(alias_generator=to_camel, populate_by_name=True)
+
+
+class MessageOptions(_Model):
+    key: str | None = None
+    ordering_key: str | None = None
+    tag: str | None = None
+    deliver_after_ms: Count = 0
+    deliver_at_ms: Count = 0
+    event_time_ms: Count = 0
+    time_to_live_ms: Count = 0
+    priority: Count = 0
+
+    def message(self, payload: bytes, properties: dict[str, str] | None) -> OutgoingMessage:
+        return values.outgoing_message(
+            payload,
+            key=self.key,
+            ordering_key=self.ordering_key,
+            properties=properties or {},
+            tag=self.tag,
+            deliver_after_ms=self.deliver_after_ms,
+            deliver_at_ms=self.deliver_at_ms,
+            event_time_ms=self.event_time_ms,
+            time_to_live_ms=self.time_to_live_ms,
+            priority=self.priority,
+        )
+
+
+class DeduplicationOptions(_Model):
+    producer_name: str = ""
+    sequence_id: Count | None = None
+
+
+class NewMessage(MessageOptions):
+    """A message to publish. Give text as `payload`, or other bytes as `payloadBase64`."""
+
+    payload: str | None = None
+    payload_base64: str | None = None
+    properties: MapOf[str, str] | None = None
+
+    def content(self, index: int) -> bytes:
+        if self.payload is not None and self.payload_base64 is None:
+            return self.payload.encode()
+        if self.payload is not None or self.payload_base64 is None:
+            raise InvalidArgument(f"messages[{index}]: give either payload or payloadBase64")
+        try:  # `base64` and other tools wrap their output
+            return b64decode("".join(self.payload_base64.split()), validate=True)
+        except (binascii.Error, ValueError) as error:
+            raise InvalidArgument(f"messages[{index}]: invalid Base64: {error}") from None
+
+
+class NewMessages(DeduplicationOptions):
+    """From 1 to 1,000 messages. With `producerName` and `sequenceId`, a retry stores none twice."""
+
+    messages: ListOf[NewMessage]
+
+
+class RawOptions(MessageOptions, DeduplicationOptions):
+    """The options of a message whose payload is the body. `properties` is a JSON object."""
+
+    properties: Json[MapOf[str, str]] | None = None
+
+
+class PublishResult(_Model):
+    """`duplicate` says that this producer name and sequence id were stored before."""
+
+    message_id: str
+    duplicate: bool
+
+
+class PublishResults(_Model):
+    results: list[PublishResult]
+
+
+class ReceiveOne(_Model):
+    """`consumerName` is required unless the type is shared. A lease of 0 means 30 s."""
+
+    wait_ms: Count = 0
+    lease_ms: Count = 0
+    type: Annotated[
+        Literal["shared", "key_shared", "exclusive", "failover", "broadcast"], _LOWER
+    ] = "shared"
+    consumer_name: str = ""
+    initial_position: Annotated[Literal["earliest", "latest"], _LOWER] = "earliest"
+    filter: str = ""
+    tags: str = ""
+    max_deliveries: Count = 0
+    dead_letter_topic: str = ""
+
+    def options(self, max_messages: int = 1, max_bytes: int = 0) -> values.ReceiveOptions:
+        return values.ReceiveOptions(
+            max_messages,
+            max_bytes,
+            self.wait_ms,
+            self.lease_ms,
+            _TYPES[self.type],
+            self.consumer_name,
+            InitialPosition(self.initial_position),
+            self.filter,
+            self.tags,
+            self.max_deliveries,
+            self.dead_letter_topic,
+        )
+
+
+class ReceiveMany(ReceiveOne):
+    """`consumerName` is required unless the type is shared. A lease of 0 means 30 s."""
+
+    max_messages: Count = 1
+    max_bytes: Count = values.DEFAULT_RECEIVE_BYTES
+
+
+class LeasedMessage(_Model):
+    """A received message. It has `payload` if its bytes are UTF-8, or else `payloadBase64`."""
+
+    ack_id: str
+    message_id: str
+    payload: str | None = None
+    payload_base64: str | None = None
+    key: str | None = None
+    ordering_key: str | None = None
+    properties: dict[str, str]
+    tag: str | None = None
+    publish_time_ms: int
+    event_time_ms: int | None = None
+    redelivery_count: int
+    priority: int | None = None
+
+
+class LeasedMessages(_Model):
+    """`endOfTopic` says that the topic is terminated, and all its messages are acknowledged."""
+
+    messages: list[LeasedMessage]
+    end_of_topic: bool
+
+
+class AckIds(_Model):
+    ack_ids: ListOf[str]
+
+
+class Failures(AckIds):
+    delay_ms: Count = values.DEFAULT_REDELIVERY_DELAY_MS
+    reason: str = ""
+
+
+class Leases(AckIds):
+    lease_ms: Count = Field(default=0, description="The new lease, from now. 0 means 30 s.")
+
+
+async def _publish_all(
+    call: MessagingCall, messages: list[OutgoingMessage], given: DeduplicationOptions
+) -> list[PublishResult]:
+    request = values.PublishRequest(messages, given.producer_name, given.sequence_id)
+    return [
+        PublishResult(message_id=one.message_id, duplicate=one.duplicate)
+        for one in await call.gateway.publish(request)
+    ]
+
+
+async def _publish(call: MessagingCall) -> PublishResults:
+    given: NewMessages = call.body
+    messages = [
+        one.message(one.content(index), one.properties) for index, one in enumerate(given.messages)
+    ]
+    return PublishResults(results=await _publish_all(call, messages, given))
+
+
+async def _publish_raw(call: MessagingCall) -> PublishResult:
+    given: RawOptions = call.query
+    return (await _publish_all(call, [given.message(call.body, given.properties)], given))[0]
+
+
+def _leased(message: values.ReceivedMessage) -> LeasedMessage:
+    text = encoded = None
+    try:
+        text = message.payload.decode()
+    except UnicodeDecodeError:
+        encoded = b64encode(message.payload).decode()
+    return LeasedMessage(
+        ack_id=message.ack_id,
+        message_id=message.message_id,
+        payload=text,
+        payload_base64=encoded,
+        key=message.key,
+        ordering_key=message.ordering_key,
+        properties=message.properties,
+        tag=message.tag,
+        publish_time_ms=message.publish_time_ms,
+        event_time_ms=message.event_time_ms or None,
+        redelivery_count=message.redelivery_count,
+        priority=message.priority or None,
+    )
+
+
+async def _receive(call: MessagingCall) -> LeasedMessages:
+    given: ReceiveMany = call.body or ReceiveMany()
+    wanted = given.options(given.max_messages, given.max_bytes)
+    received = await call.gateway.receive(wanted, call.is_disconnected)
+    return LeasedMessages(
+        messages=list(map(_leased, received.messages)), end_of_topic=received.end_of_topic
+    )
+
+
+async def _receive_raw(call: MessagingCall) -> web.Response:
+    given: ReceiveOne = call.query
+    received = await call.gateway.receive(given.options(), call.is_disconnected)
+    if not received.messages:
+        ended = {"X-Magnetar-End-Of-Topic": "true"} if received.end_of_topic else {}
+        return web.Response(status=HTTPStatus.NO_CONTENT, headers=ended)
+    [message] = received.messages
+    headers = {
+        "X-Magnetar-Ack-Id": message.ack_id,
+        "X-Magnetar-Message-Id": message.message_id,
+        "X-Magnetar-Publish-Time-Ms": str(message.publish_time_ms),
+        "X-Magnetar-Redelivery-Count": str(message.redelivery_count),
+        "X-Content-Type-Options": "nosniff",
+        **property_headers(message.properties),
+        **key_headers(message.key),
+    }
+    return web.Response(body=message.payload, content_type=BYTES, headers=headers)
+
+
+async def _acknowledge(call: MessagingCall) -> None:
+    await call.gateway.acknowledge(call.body.ack_ids)
+
+
+async def _negative_acknowledge(call: MessagingCall) -> None:
+    given: Failures = call.body
+    await call.gateway.negative_acknowledge(given.ack_ids, given.delay_ms, given.reason)
+
+
+async def _extend_lease(call: MessagingCall) -> None:
+    await call.gateway.extend_lease(call.body.ack_ids, call.body.lease_ms)
+
+
+def _route(path: str, operation: str, summary: str, handler: Any, **more: Any) -> Route:
+    return Route(
+        "POST", path, operation, summary, handler, bad_value=HTTPStatus.BAD_REQUEST, **more
+    )
+
+
+ROUTES: Final = (
+    _route(
+        f"{_TOPIC}/publish",
+        PRODUCE,
+        "Publish messages, and wait until they are durable",
+        _publish,
+        body=NewMessages,
+        response=PublishResults,
+    ),
+    _route(
+        f"{_TOPIC}/publishRaw",
+        PRODUCE,
+        "Publish the body as one message, and wait until it is durable",
+        _publish_raw,
+        body=bytes,
+        query=RawOptions,
+        response=PublishResult,
+    ),
+    _route(
+        f"{_SUBSCRIPTION}/receive",
+        CONSUME,
+        "Lease messages, waiting for them if asked to; creates a missing subscription",
+        _receive,
+        body=ReceiveMany | None,
+        response=LeasedMessages,
+    ),
+    _route(
+        f"{_SUBSCRIPTION}/receiveRaw",
+        CONSUME,
+        "Lease one message, with its payload as the body and its ack id in X-Magnetar-Ack-Id",
+        _receive_raw,
+        query=ReceiveOne,
+        response=bytes | None,
+        media=BYTES,
+    ),
+    _route(
+        f"{_SUBSCRIPTION}/acknowledge",
+        CONSUME,
+        "Acknowledge messages, and wait until this is durable",
+        _acknowledge,
+        body=AckIds,
+    ),
+    _route(
+        f"{_SUBSCRIPTION}/negativeAcknowledge",
+        CONSUME,
+        "Report that messages failed, so that they are redelivered after a delay",
+        _negative_acknowledge,
+        body=Failures,
+    ),
+    _route(
+        f"{_SUBSCRIPTION}/extendLease",
+        CONSUME,
+        "Restart the leases of messages",
+        _extend_lease,
+        body=Leases,
+    ),
+)

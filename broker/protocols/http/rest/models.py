@@ -1,0 +1,406 @@
+"""The request and response bodies, with Pulsar's field names."""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar, Final, Literal, TypeVar
+
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationInfo,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+    model_validator,
+)
+from pydantic.alias_generators import to_camel
+
+from broker.protocols.http.rest.fields import ANY_VALUE, Defaults, Intent, check_fields
+
+INT64_MAX: Final = 2**63 - 1
+BOUNDARIES: Final = ["0x00000000", "0xffffffff"]
+
+
+def _not_boolean(value: object) -> object:
+    """Reject booleans, which pydantic would accept as 0 and 1."""
+    if isinstance(value, bool):
+        raise ValueError("expected a number, not true or false")
+    return value
+
+
+_NUMBER: Final = BeforeValidator(_not_boolean)
+Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX), _NUMBER]
+Count = Annotated[int, Field(ge=0, le=INT64_MAX), _NUMBER]
+Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
+Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
+
+
+def _entry_by_entry(given: object, validate: ValidatorFunctionWrapHandler) -> object:
+    """Validate a map one entry at a time, to stop at the first error.
+
+    Older releases of pydantic support `fail_fast` only for lists.
+    """
+    if not isinstance(given, dict):
+        return validate(given)
+    found = {}
+    for key, value in given.items():
+        found.update(validate({key: value}))
+    return found
+
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
+# Stop validating a list or map at its first invalid value, because building errors is expensive.
+ListOf = Annotated[list[Value], Field(fail_fast=True)]
+MapOf = Annotated[dict[Key, Value], WrapValidator(_entry_by_entry)]
+
+
+class Checked(BaseModel):
+    """A model that rejects unknown or unsupported request fields with `check_fields`."""
+
+    pulsar_defaults: ClassVar[Defaults] = {}
+
+    @classmethod
+    def field_names(cls) -> list[str]:
+        fields = cls.model_fields
+        return [*(field.alias for field in fields.values() if field.alias), *fields]
+
+    @model_validator(mode="before")
+    @classmethod
+    def _check_fields(cls, given: object, info: ValidationInfo) -> object:
+        if isinstance(info.context, Intent) and isinstance(given, dict):
+            check_fields(given, cls.field_names(), cls.pulsar_defaults, info.context)
+        return given
+
+
+class Model(Checked):
+    """A model with camelCase field names, which also accepts numbers for string fields."""
+
+    model_config = ConfigDict(
+        alias_generator=to_camel, populate_by_name=True, coerce_numbers_to_str=True
+    )
+
+
+SchemaStrategy = Literal[
+    "UNDEFINED",
+    "ALWAYS_INCOMPATIBLE",
+    "ALWAYS_COMPATIBLE",
+    "BACKWARD",
+    "FORWARD",
+    "FULL",
+    "BACKWARD_TRANSITIVE",
+    "FORWARD_TRANSITIVE",
+    "FULL_TRANSITIVE",
+]
+
+
+class Reason(Model):
+    """The body of an error response."""
+
+    reason: str
+
+
+class Tenant(Model):
+    """A tenant. An empty `allowedClusters` allows all clusters."""
+
+    admin_roles: ListOf[str] | None = None
+    allowed_clusters: ListOf[str] | None = None
+
+
+class Bundles(Model):
+    """The hash ranges by which Pulsar spreads a namespace over brokers.
+
+    Magnetar assigns each topic separately, so it always reports one range.
+    """
+
+    boundaries: ListOf[str] | None = BOUNDARIES
+    num_bundles: int = 1
+
+
+class Retention(Model):
+    """Time and size limits for keeping acknowledged messages. -1 means no limit."""
+
+    retention_time_in_minutes: Limit
+    retention_size_in_mb: Limit = Field(default=-1, alias="retentionSizeInMB")
+
+
+QuotaPolicy = Literal["producer_request_hold", "producer_exception", "consumer_backlog_eviction"]
+QuotaType = Literal["destination_storage", "message_age"]
+
+
+class BacklogQuota(Model):
+    """A backlog limit in bytes or seconds. -1 means no limit.
+
+    `limit` is an alias of `limitSize`.
+    """
+
+    limit_size: Limit | None = None
+    limit_time: Limit | None = None
+    limit: Limit | None = None
+    policy: QuotaPolicy = "producer_request_hold"
+
+
+class Persistence(Model):
+    """The ensemble size, write quorum and ack quorum of new ledgers."""
+
+    pulsar_defaults = {"managedLedgerMaxMarkDeleteRate": ANY_VALUE}
+
+    bookkeeper_ensemble: Count
+    bookkeeper_write_quorum: Count
+    bookkeeper_ack_quorum: Count
+
+
+class AutoTopicCreation(Model):
+    """Whether topics are created on first use, and with how many partitions."""
+
+    allow_auto_topic_creation: bool
+    topic_type: Literal["partitioned", "non-partitioned", ""] | None = "non-partitioned"
+    default_num_partitions: Partitions | None = None
+
+
+class PublishRate(Model):
+    """Messages and bytes per second; 0 or -1 means no limit."""
+
+    publish_throttling_rate_in_msg: Limit = -1
+    publish_throttling_rate_in_byte: Limit = -1
+
+
+class DispatchRate(Model):
+    """Messages and bytes per period; 0 or -1 means no limit."""
+
+    dispatch_throttling_rate_in_msg: Limit = -1
+    dispatch_throttling_rate_in_byte: Limit = -1
+    rate_period_in_second: Count = 1
+    relative_to_publish_rate: Literal[False] = False
+
+
+class SubscribeRate(Model):
+    """How often a consumer may connect per period; 0 or -1 means no limit."""
+
+    subscribe_throttling_rate_per_consumer: Limit = -1
+    rate_period_in_second: Count = 1
+
+
+Actions = Annotated[ListOf[Literal["produce", "consume"]], Field(min_length=1)]
+
+
+class Grants(Checked):
+    """The actions that each role may do in a namespace and on its individual topics.
+
+    `subscription_prefixes` maps a topic to a role to a prefix. The role may consume only from
+    subscriptions whose names start with the prefix. The topic "" stands for the whole namespace.
+    """
+
+    pulsar_defaults = {"subscription_auth_roles": ()}
+
+    subscription_prefixes: MapOf[str, MapOf[str, str]] | None = None
+    namespace_auth: MapOf[str, Actions] | None = None
+    destination_auth: MapOf[str, MapOf[str, Actions]] | None = None
+
+
+class NamespacePolicies(Checked):
+    """The policies of a namespace, with Pulsar's field names. Unset policies are omitted."""
+
+    model_config = ConfigDict(populate_by_name=True)
+    pulsar_defaults = {
+        **dict.fromkeys(
+            (
+                "allowed_clusters",
+                "antiAffinityGroup",
+                "autoSubscriptionCreationOverride",
+                "clusterDispatchRate",
+                "deduplicationSnapshotIntervalSeconds",
+                "delayed_delivery_policies",
+                "entryFilters",
+                "inactive_topic_policies",
+                "offload_deletion_lag_ms",
+                "offload_policies",
+                "properties",
+                "replicatorDispatchRate",
+                "resource_group_name",
+                "subscription_types_enabled",
+            ),
+            (),
+        ),
+        **dict.fromkeys(
+            (
+                "deleted",
+                "dispatcherPauseOnAckStatePersistentEnabled",
+                "encryption_required",
+                "migrated",
+                "subscription_expiration_time_minutes",
+            ),
+            (0,),
+        ),
+        **dict.fromkeys(
+            (
+                "latency_stats_sample_rate",
+                "schema_auto_update_compatibility_strategy",
+            ),
+            ANY_VALUE,
+        ),
+        "offload_threshold": (-1, 0),
+        "offload_threshold_in_seconds": (-1, 0),
+        "subscription_auth_mode": ("None",),
+    }
+
+    replication_clusters: ListOf[str] | None = None
+    bundles: Bundles | None = None
+    retention_policies: Retention | None = None
+    message_ttl_in_seconds: Count | None = None
+    backlog_quota_map: MapOf[QuotaType, BacklogQuota] | None = None
+    persistence: Persistence | None = None
+    deduplication_enabled: bool | None = Field(default=None, alias="deduplicationEnabled")
+    auto_topic_creation: AutoTopicCreation | None = Field(
+        default=None, alias="autoTopicCreationOverride"
+    )
+    auth_policies: Grants | None = None
+    compaction_threshold: Count | None = None
+    max_producers_per_topic: Count | None = None
+    max_consumers_per_topic: Count | None = None
+    max_consumers_per_subscription: Count | None = None
+    max_subscriptions_per_topic: Count | None = None
+    max_topics_per_namespace: Count | None = None
+    max_unacked_messages_per_consumer: Limit | None = None
+    max_unacked_messages_per_subscription: Limit | None = None
+    schema_compatibility_strategy: SchemaStrategy | None = None
+    is_allow_auto_update_schema: bool | None = None
+    schema_validation_enforced: bool | None = None
+    # By the name of the cluster:
+    publish_rate: MapOf[str, PublishRate] | None = Field(
+        default=None, alias="publishMaxMessageRate"
+    )
+    dispatch_rate: MapOf[str, DispatchRate] | None = Field(default=None, alias="topicDispatchRate")
+    subscription_dispatch_rate: MapOf[str, DispatchRate] | None = Field(
+        default=None, alias="subscriptionDispatchRate"
+    )
+    subscribe_rate: MapOf[str, SubscribeRate] | None = Field(
+        default=None, alias="clusterSubscribeRate"
+    )
+
+
+class PartitionedTopic(Model):
+    """The partition count and properties of a topic. 0 partitions means not partitioned."""
+
+    pulsar_defaults = {"deleted": (False,)}
+
+    partitions: Partitions
+    properties: MapOf[str, str] | None = None
+
+
+class Position(Model):
+    """The position of a message, or of a whole entry if the batch index is -1.
+
+    Ledger and entry ids of -1 mean the start of the topic, and 9223372036854775807 means its end.
+    """
+
+    pulsar_defaults = {"batchSize": ANY_VALUE, "excluded": (False,), "properties": ()}
+
+    ledger_id: Int64
+    entry_id: Int64
+    partition_index: int = Field(-1, ge=-1, le=2**31 - 1)
+    batch_index: int = Field(-1, ge=-1, le=2**31 - 1)
+
+
+class ResetPosition(Position):
+    """The position to reset a cursor to.
+
+    Pulsar's `excluded` flag, which starts at the following message, is not supported.
+    """
+
+    excluded: bool = False
+
+
+class Lookup(Model):
+    """The URLs of the broker that serves a topic."""
+
+    broker_url: str
+    broker_url_tls: str = ""
+    http_url: str = ""
+    http_url_tls: str = ""
+    native_url: str
+
+
+class Leader(Model):
+    broker_id: str
+    service_url: str
+
+
+class Drain(Model):
+    topics_left: int
+
+
+class Bookie(Model):
+    bookie_id: str
+
+
+class Bookies(Model):
+    bookies: list[Bookie]
+
+
+class Effective(Model):
+    """The effective value of a policy, and its source: default, cluster, namespace or topic."""
+
+    name: str
+    value: bool | int | str
+    source: str
+    meaning: str
+
+
+class Scheduled(Model):
+    """A delayed message that is not due yet."""
+
+    scheduled_id: str
+    deliver_at_ms: int
+    producer_name: str
+    publish_time_ms: int
+    size_bytes: int
+    key: str | None = None
+
+
+class Schedule(Model):
+    """One page of delayed messages. `nextPage` is empty on the last page."""
+
+    messages: list[Scheduled]
+    next_page: str
+
+
+class Outcome(Model):
+    """The result of cancelling or rescheduling a delayed message.
+
+    `delivered` means that the message had already been delivered.
+    """
+
+    outcome: Literal["cancelled", "moved", "delivered", "unknown"]
+
+
+class Due(Model):
+    """A delivery time in milliseconds since the epoch."""
+
+    deliver_at_ms: Count
+
+
+PolicyChanges = MapOf[str, bool | int | str | None]
+"""New policy values, keyed by Magnetar's policy names. A null value removes the policy."""
+Policies = dict[str, bool | int | str]
+
+
+class Force(Model):
+    """Whether to delete a resource even if it is in use."""
+
+    force: bool = False
+
+
+class Page(Model):
+    """Selects one page of a long list. Take `page` from the previous response's `Link` header."""
+
+    page: str = ""
+    page_size: int = Field(10_000, ge=1, le=10_000)
+
+
+class CompactionStatus(Model):
+    """The status of a topic's compaction."""
+
+    status: Literal["NOT_RUN", "RUNNING", "SUCCESS", "ERROR"]
+    last_error: str = ""

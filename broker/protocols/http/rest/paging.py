@@ -1,0 +1,34 @@
+"""Pagination. The body stays a plain list, and the `Link` header points to the next page."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+from urllib.parse import urlencode
+
+from broker.protocols.http.rest.models import Page
+
+
+class Listed(NamedTuple):
+    """One page of a list. `link` is empty on the last page."""
+
+    items: Collection[str]
+    link: str
+
+
+def next_part(query: Page, page: str) -> str:
+    """Return the `Link` header that points to the next page of a list.
+
+    `page` is the token of the next page. Return "" if the token is empty.
+    """
+    if not page:
+        return ""
+    wanted = query.model_copy(update={"page": page}).model_dump(by_alias=True)
+    return f'<?{urlencode(wanted)}>; rel="next"'
+
+
+def page_of(names: Iterable[str], query: Page) -> Listed:
+    """Return one page of the sorted names, starting after the name in `query.page`."""
+    rest = sorted(name for name in names if name > query.page)
+    part = rest[: query.page_size]
+    return Listed(part, next_part(query, part[-1] if len(rest) > len(part) else ""))

@@ -1,0 +1,275 @@
+"""Routes for brokers, bookies and topic lookup."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from pydantic import Field
+
+from broker.cluster.balance.peer import Peer
+from broker.protocols.http.rest.clusters import check_own_name
+from broker.protocols.http.rest.models import (
+    BOUNDARIES,
+    Bookie,
+    Bookies,
+    Drain,
+    Leader,
+    Lookup,
+    Model,
+    Page,
+)
+from broker.protocols.http.rest.paging import Listed, page_of
+from broker.protocols.http.rest.route import TEXT, Call, Route
+from broker.protocols.http.rest.statistics import Details, Topic, topic_statistics
+from broker.protocols.http.rest.urls import urls_of
+from magnetar import __version__
+from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNotFound
+from magnetar.setting import values_of
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration, leader_of
+from serverlib.setting_aliases import with_aliases
+
+BUNDLE: Final = "_".join(BOUNDARIES)
+
+LoadedTopics = dict[str, dict[str, dict[str, dict[str, Topic]]]]
+"""Topic statistics, keyed by namespace, bundle, domain and name."""
+
+
+class ShortPage(Page):
+    """A `Page` with a lower size limit, for lists of large items such as statistics."""
+
+    page_size: int = Field(1_000, ge=1, le=1_000)
+
+
+class LookupQuery(Model):
+    listener_name: str = ""
+
+
+async def _with_http(call: Call) -> list[BrokerRegistration]:
+    return [one for one in await call.administration.members.registrations() if one.admin_address]
+
+
+async def _brokers(call: Call) -> list[str]:
+    check_own_name(call)
+    return [str(one.admin_address) for one in await _with_http(call)]
+
+
+async def _leader(call: Call) -> Leader:
+    """Return the leader broker, or another broker if the leader does not serve HTTP.
+
+    Tools ask for the leader only to send their calls there, and any broker can handle those calls.
+    """
+    found = await _with_http(call)
+    if not found:
+        raise ResourceNotFound("no broker has a registered HTTP address")
+    leader = leader_of(found) or found[0]
+    urls = urls_of([leader])
+    return Leader(broker_id=str(leader.admin_address), service_url=urls.http or urls.https)
+
+
+async def _named_broker(call: Call) -> Peer:
+    by_address = {str(one.admin_address): one.broker_id for one in await _with_http(call)}
+    return call.administration.balancer.peer(
+        by_address.get(call.path["broker"], call.path["broker"])
+    )
+
+
+async def _drain(call: Call) -> Drain:
+    return Drain(topics_left=await (await _named_broker(call)).drain(True))
+
+
+async def _resume(call: Call) -> None:
+    await (await _named_broker(call)).drain(False)
+
+
+async def _health(call: Call) -> str:
+    if not call.broker.serving:
+        raise NotOwner("this broker is not serving")
+    return "ok"
+
+
+async def _ready(call: Call) -> str:
+    if not call.broker.ready:
+        raise NotOwner("this broker is not ready; see /readyz for the reason")
+    return "ok"
+
+
+async def _configuration(call: Call) -> dict[str, str]:
+    return with_aliases({key: str(value) for key, value in values_of(call.broker.settings)})
+
+
+async def _changed_configuration(_: Call) -> dict[str, str]:
+    return {}
+
+
+async def _loaded_topics(call: Call) -> Listed:
+    names, link = page_of((topic.name for topic in call.broker.registry.all()), call.query)
+    found: LoadedTopics = {}
+    for name in map(TopicName.parse, names):
+        with suppress(TopicNotFound):  # deleted meanwhile
+            stats = await call.administration.topics.topics.stats(name.full)
+            domains = found.setdefault(f"{name.tenant}/{name.namespace}", {BUNDLE: {}})[BUNDLE]
+            topics = domains.setdefault(name.full.partition(":")[0], {})
+            topics[name.full] = topic_statistics(stats, Details())
+    return Listed(found, link)
+
+
+async def _version(_: Call) -> str:
+    return __version__
+
+
+async def _bookies(call: Call) -> Bookies:
+    found = await call.administration.members.bookies()
+    return Bookies(bookies=[Bookie(bookie_id=one.bookie_id) for one in found])
+
+
+async def _lookup(call: Call) -> Lookup:
+    found = await call.broker.lookup(call.principal, call.topic)
+    return await lookup_result(call, found.owner_address)
+
+
+async def lookup_result(call: Call, owner_address: str) -> Lookup:
+    brokers = await call.administration.members.registrations()
+    owners = [one for one in brokers if str(one.address) == owner_address]
+    listener = call.query.listener_name.lower()
+    pulsar = next((one.pulsar_urls(listener) for one in owners), ("", ""))
+    if listener and not any(pulsar) and not all(listener in one.listeners for one in owners):
+        raise InvalidArgument(
+            f"the topic's broker has no listener {listener!r}; start it with --listener"
+        )
+    urls = urls_of(owners, listener)
+    broker_url, broker_url_tls = pulsar if any(pulsar) else (urls.grpc, urls.grpc_tls)
+    return Lookup(
+        broker_url=broker_url,
+        broker_url_tls=broker_url_tls,
+        native_url=urls.grpc or urls.grpc_tls,
+        http_url=urls.http,
+        http_url_tls=urls.https,
+    )
+
+
+async def _bundle(call: Call) -> str:
+    await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
+    return BUNDLE
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}",
+        "topics.lookup",
+        "Look up the broker that serves a topic",
+        _lookup,
+        response=Lookup,
+        query=LookupQuery,
+    ),
+    Route(
+        "GET",
+        "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle",
+        "namespaces.get",
+        "Get the bundle of a topic; a namespace has only one",
+        _bundle,
+        response=str,
+        media=TEXT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers",
+        "cluster.get",
+        "List the live brokers",
+        _brokers,
+        response=list[str],
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/leaderBroker",
+        "cluster.get",
+        "Get the leader, which balances the load",
+        _leader,
+        response=Leader,
+    ),
+    Route(
+        "POST",
+        "/admin/v2/brokers/{broker}/drain",
+        "brokers.drain",
+        "Move all topics to other brokers; repeat until none is left",
+        _drain,
+        response=Drain,
+    ),
+    Route(
+        "DELETE",
+        "/admin/v2/brokers/{broker}/drain",
+        "brokers.drain",
+        "Let a drained broker take topics again",
+        _resume,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/health",
+        "cluster.health",
+        "Return `ok` if this broker is serving",
+        _health,
+        response=str,
+        media=TEXT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/ready",
+        "cluster.health",
+        "Return `ok` if this broker is serving and connected to the metadata store",
+        _ready,
+        response=str,
+        media=TEXT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/configuration/runtime",
+        "cluster.get",
+        "Get the effective settings of this broker",
+        _configuration,
+        response=dict[str, str],
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/configuration/values",
+        "cluster.get",
+        "Get the settings changed at runtime; always empty",
+        _changed_configuration,
+        response=dict[str, str],
+    ),
+    Route(
+        "GET",
+        "/admin/v2/broker-stats/topics",
+        "cluster.state",
+        "Get the statistics of the topics that this broker serves",
+        _loaded_topics,
+        response=LoadedTopics,
+        query=ShortPage,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/version",
+        "cluster.get",
+        "Get Magnetar's version",
+        _version,
+        response=str,
+        media=TEXT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/brokers/{cluster}",
+        "cluster.get",
+        "List the live brokers",
+        _brokers,
+        response=list[str],
+    ),
+    Route(
+        "GET",
+        "/admin/v2/bookies/all",
+        "cluster.get",
+        "List all bookies, including those that are down",
+        _bookies,
+        response=Bookies,
+    ),
+)

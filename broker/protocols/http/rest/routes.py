@@ -1,0 +1,43 @@
+"""The table of all REST routes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.protocols.http.rest import (
+    access,
+    backlogs,
+    clusters,
+    dead_letters,
+    exchanges,
+    fixed_policies,
+    inspection,
+    messaging,
+    permissions,
+    policies,
+    processes,
+    schedule,
+    schemas,
+    subscriptions,
+    tenants,
+    topics,
+    transactions,
+)
+from broker.protocols.http.rest.route import Route
+
+ROUTES: Final[dict[str, tuple[Route, ...]]] = {
+    "Publishing and consuming": messaging.ROUTES,
+    "Clusters": clusters.ROUTES,
+    "Tenants and namespaces": tenants.ROUTES,
+    "Transactions of Pulsar's clients": transactions.ROUTES,
+    "Topics": topics.ROUTES,
+    "Subscriptions": (*subscriptions.ROUTES, *backlogs.ROUTES),
+    "Delayed messages and dead letters": (*schedule.ROUTES, *dead_letters.ROUTES),
+    "Exchanges and queues": exchanges.ROUTES,
+    "Schemas": schemas.ROUTES,
+    "Search, trace and doctor": inspection.ROUTES,
+    "Permissions": (*permissions.ROUTES, *access.ROUTES),
+    "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
+    "Brokers and bookies": processes.ROUTES,
+}
+"""The routes by their heading in the documentation. If two routes match, the first one wins."""

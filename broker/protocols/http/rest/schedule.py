@@ -1,0 +1,90 @@
+"""Routes for delayed messages. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from pydantic import Field
+
+from broker.protocols.http.rest.models import Count, Due, Model, Outcome, Schedule, Scheduled
+from broker.protocols.http.rest.route import Call, Route
+from magnetar.scheduled_id import ScheduledId
+
+SCHEDULE: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/schedule"
+
+
+class Window(Model):
+    """A range of due times in milliseconds since the epoch. An `untilMs` of 0 means no end."""
+
+    from_ms: Count = 0
+    until_ms: Count = 0
+    page_size: int = Field(1_000, ge=1, le=10_000)
+    page: str = ""
+
+
+async def _list(call: Call) -> Schedule:
+    found = await call.administration.topics.schedule.list(
+        call.topic,
+        from_ms=call.query.from_ms,
+        until_ms=call.query.until_ms,
+        page_size=call.query.page_size,
+        page=call.query.page,
+    )
+    return Schedule(
+        messages=[
+            Scheduled(
+                scheduled_id=str(one.scheduled_id),
+                deliver_at_ms=one.deliver_at_ms,
+                producer_name=one.producer_name,
+                publish_time_ms=one.publish_timestamp,
+                size_bytes=one.data_bytes,
+                key=one.key,
+            )
+            for one in found.messages
+        ],
+        next_page=found.next_page,
+    )
+
+
+async def _cancel(call: Call) -> Outcome:
+    done = await call.administration.topics.schedule.cancel(
+        call.topic, ScheduledId.parse(call.path["scheduled"])
+    )
+    return Outcome(outcome=done.value)
+
+
+async def _move(call: Call) -> Outcome:
+    done = await call.administration.topics.schedule.move(
+        call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms
+    )
+    return Outcome(outcome=done.value)
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        SCHEDULE,
+        "schedule.list",
+        "List the delayed messages that are not due yet",
+        _list,
+        response=Schedule,
+        query=Window,
+    ),
+    Route(
+        "DELETE",
+        f"{SCHEDULE}/{{scheduled}}",
+        "schedule.cancel",
+        "Cancel a delayed message",
+        _cancel,
+        response=Outcome,
+    ),
+    Route(
+        "POST",
+        f"{SCHEDULE}/{{scheduled}}",
+        "schedule.move",
+        "Change the delivery time of a delayed message",
+        _move,
+        response=Outcome,
+        body=Due,
+    ),
+)

@@ -1,0 +1,175 @@
+"""Pulsar's routes of the schema registry."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+from pydantic import Field
+
+from broker.protocols.http.rest.models import MapOf, Model
+from broker.protocols.http.rest.route import Call, Route
+from broker.schemas.definitions import identity_of, normalized
+from magnetar.errors import IncompatibleSchema, ResourceNotFound
+from magnetar.schema_info import SchemaInfo, SchemaVersion
+from magnetar.topic import TopicName
+
+SCHEMAS: Final = "/admin/v2/schemas/{tenant}/{namespace}/{topic}"
+
+
+class NewSchema(Model):
+    """A schema. `schema` is its definition, as JSON in a string."""
+
+    type: str
+    definition: str | None = Field(default="", alias="schema")
+    properties: MapOf[str, str] | None = None
+
+
+class StoredSchema(Model):
+    """One version of a topic's schema. `data` is its definition."""
+
+    version: int
+    type: str
+    timestamp: int
+    data: str
+    properties: dict[str, str]
+
+
+class StoredSchemas(Model):
+    """The versions of a topic's schema, oldest first."""
+
+    get_schema_responses: list[StoredSchema]
+
+
+class SchemaNumber(Model):
+    """The number of a version."""
+
+    version: int
+
+
+class Compatibility(Model):
+    """Whether the topic would accept a schema, and if not, why."""
+
+    is_compatibility: bool
+    compatibility: bool
+    schema_compatibility_strategy: str
+    reason: str
+
+
+class SchemaDeletion(Model):
+    """Whether to remove the definitions too, which stored messages may need."""
+
+    force: bool = False
+
+
+def _topic(call: Call) -> TopicName:
+    return TopicName.parse(call.topic)
+
+
+def _schema(call: Call) -> SchemaInfo:
+    return SchemaInfo(call.body.type, call.body.definition or "", call.body.properties or {})
+
+
+def _stored(one: SchemaVersion) -> StoredSchema:
+    return StoredSchema(
+        version=one.version,
+        type=one.schema.type,
+        timestamp=one.created_ms,
+        data=one.schema.definition,
+        properties=dict(one.schema.properties),
+    )
+
+
+async def _get(call: Call) -> StoredSchema:
+    return _stored(await call.administration.schemas.get(_topic(call), call.path.get("version")))
+
+
+async def _list(call: Call) -> StoredSchemas:
+    history = await call.administration.schemas.history(_topic(call))
+    return StoredSchemas(get_schema_responses=[*map(_stored, history.current)])
+
+
+async def _upload(call: Call) -> SchemaNumber:
+    found = await call.administration.schemas.register(_topic(call), _schema(call))
+    return SchemaNumber(version=found.version)
+
+
+async def _delete(call: Call) -> SchemaNumber:
+    last = await call.administration.schemas.delete(_topic(call), force=call.query.force)
+    return SchemaNumber(version=last)
+
+
+async def _check(call: Call) -> Compatibility:
+    reason = ""
+    try:
+        await call.administration.schemas.check(_topic(call), _schema(call))
+    except IncompatibleSchema as error:
+        reason = str(error)
+    policies = await call.broker.resolver.resolve(_topic(call))
+    return Compatibility(
+        is_compatibility=not reason,
+        compatibility=not reason,
+        schema_compatibility_strategy=policies.schema_compatibility.upper(),
+        reason=reason,
+    )
+
+
+async def _find(call: Call) -> SchemaNumber:
+    wanted = identity_of(normalized(_schema(call)))
+    for one in (await call.administration.schemas.history(_topic(call))).current:
+        if identity_of(one.schema) == wanted:
+            return SchemaNumber(version=one.version)
+    raise ResourceNotFound(f"{call.topic} does not have this schema")
+
+
+ROUTES: Final = (
+    Route("GET", f"{SCHEMAS}/schema", "schemas.get", "Get the latest schema", _get, StoredSchema),
+    Route(
+        "GET",
+        f"{SCHEMAS}/schema/{{version}}",
+        "schemas.get",
+        "Get one version of the schema",
+        _get,
+        StoredSchema,
+    ),
+    Route("GET", f"{SCHEMAS}/schemas", "schemas.get", "List the versions", _list, StoredSchemas),
+    Route(
+        "POST",
+        f"{SCHEMAS}/schema",
+        "schemas.upload",
+        "Add a version, unless the topic has this schema",
+        _upload,
+        SchemaNumber,
+        body=NewSchema,
+        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+    ),
+    Route(
+        "DELETE",
+        f"{SCHEMAS}/schema",
+        "schemas.delete",
+        "Delete all versions",
+        _delete,
+        SchemaNumber,
+        query=SchemaDeletion,
+    ),
+    Route(
+        "POST",
+        f"{SCHEMAS}/compatibility",
+        "schemas.check",
+        "Check whether a schema is compatible",
+        _check,
+        Compatibility,
+        body=NewSchema,
+        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+    ),
+    Route(
+        "POST",
+        f"{SCHEMAS}/version",
+        "schemas.get",
+        "Find the version of a schema",
+        _find,
+        SchemaNumber,
+        body=NewSchema,
+        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+    ),
+)

@@ -1,0 +1,231 @@
+"""Routes for tenants and namespaces."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from http import HTTPStatus
+from typing import Final
+
+from broker.protocols.http.rest.clusters import cluster_names
+from broker.protocols.http.rest.models import (
+    Bundles,
+    Force,
+    ListOf,
+    NamespacePolicies,
+    Page,
+    Tenant,
+)
+from broker.protocols.http.rest.paging import Listed, page_of
+from broker.protocols.http.rest.permissions import grants_of, wanted_grants
+from broker.protocols.http.rest.pulsar_policies import (
+    REPLICATION,
+    Changes,
+    changes_of,
+    namespace_policies,
+)
+from broker.protocols.http.rest.route import Call, Route
+from magnetar.errors import InvalidArgument, NotSupported
+
+TENANT: Final = "/admin/v2/tenants/{tenant}"
+NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
+
+
+async def _tenants(call: Call) -> Listed:
+    return page_of(await call.administration.tenants.list_tenants(), call.query)
+
+
+async def _check_clusters(call: Call, wanted: Tenant, stored: Iterable[str] = ()) -> None:
+    known = await cluster_names(call)
+    if unknown := {*(wanted.allowed_clusters or ())} - {*known, *stored}:
+        raise InvalidArgument(f"unknown cluster {min(unknown)}; known clusters: {', '.join(known)}")
+
+
+async def _tenant(call: Call) -> Tenant:
+    tenant = await call.administration.tenants.get_tenant(call.path["tenant"])
+    return Tenant(
+        admin_roles=[*tenant.admin_roles],
+        allowed_clusters=[*(tenant.allowed_clusters or await cluster_names(call))],
+    )
+
+
+async def _create_tenant(call: Call) -> None:
+    wanted: Tenant = call.body or Tenant()
+    await _check_clusters(call, wanted)
+    await call.administration.tenants.create_tenant(
+        call.path["tenant"],
+        admin_roles=wanted.admin_roles or (),
+        allowed_clusters=wanted.allowed_clusters or (),
+    )
+
+
+async def _update_tenant(call: Call) -> None:
+    wanted: Tenant = call.body
+    before = await call.administration.tenants.get_tenant(call.path["tenant"])
+    await _check_clusters(call, wanted, before.allowed_clusters)
+    await call.administration.tenants.update_tenant(
+        call.path["tenant"],
+        admin_roles=wanted.admin_roles,
+        allowed_clusters=wanted.allowed_clusters,
+    )
+
+
+def _refuse_force(call: Call, inside: str) -> None:
+    if call.query.force:
+        raise NotSupported(f"`force` is not supported; delete the {inside} first, and omit `force`")
+
+
+async def _delete_tenant(call: Call) -> None:
+    _refuse_force(call, "namespaces")
+    await call.administration.tenants.delete_tenant(call.path["tenant"])
+
+
+async def _namespaces(call: Call) -> Listed:
+    names = await call.administration.tenants.list_namespaces(call.path["tenant"])
+    return page_of(names, call.query)
+
+
+async def _namespace(call: Call) -> NamespacePolicies:
+    found = await call.administration.tenants.get_namespace(
+        call.path["tenant"], call.path["namespace"]
+    )
+    return namespace_policies(found.policies, call.broker.peers.own_name).model_copy(
+        update={
+            "replication_clusters": await _replication(call),
+            "bundles": Bundles(),
+            "auth_policies": await grants_of(call),
+        }
+    )
+
+
+async def _create_namespace(call: Call) -> None:
+    wanted: NamespacePolicies = call.body or NamespacePolicies()
+    policies = changes_of(
+        wanted, call.broker.peers.own_name, await call.administration.policies.of_cluster()
+    )
+    policies |= _replicating_to(call, wanted.replication_clusters)
+    grants = wanted_grants(call.namespace, wanted.auth_policies)
+    await call.administration.tenants.create_namespace(
+        call.path["tenant"], call.path["namespace"], policies
+    )
+    if grants:
+        await call.administration.permissions.grant_all(call.namespace, grants)
+
+
+async def _delete_namespace(call: Call) -> None:
+    _refuse_force(call, "topics")
+    await call.administration.namespace_deletion.delete(call.path["tenant"], call.path["namespace"])
+
+
+async def _exists(call: Call) -> None:
+    await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
+
+
+async def _replication(call: Call) -> object:
+    found = await call.administration.tenants.get_namespace(
+        call.path["tenant"], call.path["namespace"]
+    )
+    return REPLICATION.of(found.policies) or [call.broker.peers.own_name]
+
+
+def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
+    """Return the policy change that replicates a namespace to `clusters`.
+
+    As in Pulsar, a list that holds only the local cluster means no replication.
+    """
+    others = {*(clusters or ())} - {call.broker.peers.own_name}
+    return REPLICATION.write(clusters if others else None)
+
+
+async def _replicate(call: Call) -> None:
+    await call.administration.tenants.change_namespace_policies(
+        call.path["tenant"], call.path["namespace"], _replicating_to(call, call.body)
+    )
+
+
+async def _bundles(call: Call) -> Bundles:
+    await _exists(call)
+    return Bundles()
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/tenants",
+        "tenants.list",
+        "List the tenants",
+        _tenants,
+        response=list[str],
+        query=Page,
+    ),
+    Route("GET", TENANT, "tenants.get", "Get a tenant", _tenant, response=Tenant),
+    Route("PUT", TENANT, "tenants.create", "Create a tenant", _create_tenant, body=Tenant | None),
+    Route("POST", TENANT, "tenants.update", "Change a tenant", _update_tenant, body=Tenant),
+    Route(
+        "DELETE",
+        TENANT,
+        "tenants.delete",
+        "Delete a tenant without namespaces",
+        _delete_tenant,
+        query=Force,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/namespaces/{tenant}",
+        "namespaces.list",
+        "List the namespaces of a tenant",
+        _namespaces,
+        response=list[str],
+        query=Page,
+    ),
+    Route(
+        "GET",
+        NAMESPACE,
+        "namespaces.get",
+        "Get the policies of a namespace, by Pulsar's names",
+        _namespace,
+        response=NamespacePolicies,
+    ),
+    Route(
+        "PUT",
+        NAMESPACE,
+        "namespaces.create",
+        "Create a namespace",
+        _create_namespace,
+        body=NamespacePolicies | None,
+    ),
+    Route(
+        "DELETE",
+        NAMESPACE,
+        "namespaces.delete",
+        "Delete a namespace without topics",
+        _delete_namespace,
+        query=Force,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        f"{NAMESPACE}/replication",
+        "namespaces.get",
+        "Get the replication clusters of a namespace",
+        _replication,
+        response=list[str],
+    ),
+    Route(
+        "POST",
+        f"{NAMESPACE}/replication",
+        "namespaces.update",
+        "Set the replication clusters of a namespace",
+        _replicate,
+        body=ListOf[str],
+        bad_value=HTTPStatus.FORBIDDEN,
+    ),
+    Route(
+        "GET",
+        f"{NAMESPACE}/bundles",
+        "namespaces.get",
+        "Get the bundles of a namespace; there is always exactly one",
+        _bundles,
+        response=Bundles,
+    ),
+)

@@ -1,0 +1,474 @@
+"""Routes for topics and individual messages."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final, Literal
+
+from pydantic import Field
+
+from broker.protocols.http.rest.messages import message_response, position_of
+from broker.protocols.http.rest.models import (
+    CompactionStatus,
+    Force,
+    MapOf,
+    Model,
+    Page,
+    PartitionedTopic,
+    Partitions,
+    Position,
+)
+from broker.protocols.http.rest.paging import Listed, next_part
+from broker.protocols.http.rest.route import BYTES, Call, Route
+from broker.protocols.http.rest.statistics import (
+    Details,
+    Internal,
+    Partitioned,
+    PartitionedInternal,
+    Topic,
+    internal_statistics,
+    partitioned_statistics,
+    topic_statistics,
+)
+from broker.service.administration.limits import PAGE_ITEMS_MAX
+from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
+from magnetar.errors import (
+    InvalidArgument,
+    MessageNotFound,
+    NotSupported,
+    ResourceExists,
+    TopicNotFound,
+)
+from magnetar.message_id import MessageId
+from magnetar.topic import TopicName
+
+NAMESPACE: Final = "/admin/v2/{domain}/{tenant}/{namespace}"
+TOPIC: Final = f"{NAMESPACE}/{{topic}}"
+
+
+class TopicsPage(Page):
+    """Whether to include internal topics."""
+
+    include_system_topic: bool = False
+
+
+class Domains(TopicsPage):
+    """Selects persistent topics, non-persistent topics, or both."""
+
+    mode: Literal["PERSISTENT", "NON_PERSISTENT", "ALL"] = "PERSISTENT"
+
+
+class Creation(Model):
+    """Whether to create a missing topic, if the policies allow it."""
+
+    check_allow_auto_creation: bool = False
+
+
+class InBatch(Model):
+    """Selects one message of a batch."""
+
+    batch_index: int = Field(0, ge=0, le=2**31 - 1)
+
+
+class EachPartition(Details):
+    """Whether to include the statistics of each partition."""
+
+    per_partition: bool = True
+
+
+def _names(topic: TopicSummary) -> list[str]:
+    name = TopicName.parse(topic.name)
+    return [name.with_partition(n).full for n in range(topic.partitions)] or [topic.name]
+
+
+async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
+    """Return one page of topic names. All partitions of a topic appear on the same page."""
+    page = await call.administration.topics.topics.list(
+        call.namespace,
+        page_size=call.query.page_size,
+        page=call.query.page,
+        include_internal=call.query.include_system_topic,
+    )
+    names: list[str] = []
+    after = page.next_page
+    for topic in page.topics:
+        if topic.name.partition("://")[0] in schemes and (topic.partitions or not partitioned):
+            names += [topic.name] if partitioned else _names(topic)
+        if len(names) >= PAGE_ITEMS_MAX and topic is not page.topics[-1]:
+            after = topic.name
+            break
+    return Listed(names, next_part(call.query, after))
+
+
+async def _topics_of_namespace(call: Call) -> Listed:
+    chosen = {"PERSISTENT": ("persistent",), "NON_PERSISTENT": ("non-persistent",)}
+    return await _listed(call, chosen.get(call.query.mode, ("persistent", "non-persistent")))
+
+
+async def _topics(call: Call) -> Listed:
+    return await _listed(call, (call.path["domain"],))
+
+
+async def _partitioned_topics(call: Call) -> Listed:
+    return await _listed(call, (call.path["domain"],), partitioned=True)
+
+
+async def _create(call: Call) -> None:
+    await call.administration.topics.topics.create(call.topic, 0, call.body)
+
+
+async def _create_partitioned(call: Call) -> None:
+    wanted = call.body
+    if isinstance(wanted, int):
+        wanted = PartitionedTopic(partitions=wanted)
+    if not wanted.partitions:
+        raise InvalidArgument(
+            "the number of partitions must be at least 1; for a non-partitioned topic, leave"
+            " /partitions out of the path"
+        )
+    await call.administration.topics.topics.create(call.topic, wanted.partitions, wanted.properties)
+
+
+async def _partitions(call: Call) -> PartitionedTopic:
+    """Return a topic's partition count, which clients request before they produce or consume."""
+    name = TopicName.parse(call.topic)
+    topics = call.administration.topics.topics
+    try:
+        if name.persistent:
+            found = await topics.get(call.topic)
+            return PartitionedTopic(partitions=found.partitions, properties={**found.properties})
+    except TopicNotFound:
+        if not call.query.check_allow_auto_creation:
+            raise
+    made = await call.broker.lookup(
+        call.principal, call.topic, create=call.query.check_allow_auto_creation
+    )
+    return PartitionedTopic(partitions=(made.layout or made).partitions)
+
+
+async def _properties(call: Call) -> Mapping[str, str]:
+    return (await call.administration.topics.topics.get(call.topic)).properties
+
+
+async def _resize(call: Call) -> None:
+    await call.administration.topics.topics.resize(call.topic, call.body)
+
+
+async def _grow(call: Call) -> None:
+    await call.administration.topics.topics.grow(call.topic, call.body)
+
+
+async def _delete(call: Call, *, partitioned: bool = False) -> None:
+    topics = call.administration.topics.topics
+    if TopicName.parse(call.topic).persistent:
+        with suppress(TopicNotFound):  # an interrupted deletion is finished below
+            if bool((await topics.get(call.topic)).partitions) != partitioned:
+                raise ResourceExists(
+                    f"{call.topic} is not partitioned; leave /partitions out of the path"
+                    if partitioned
+                    else f"{call.topic} is partitioned; add /partitions to the path"
+                )
+    await topics.delete(call.topic, call.query.force)
+
+
+async def _delete_partitioned(call: Call) -> None:
+    await _delete(call, partitioned=True)
+
+
+async def _stats(call: Call) -> TopicStats:
+    return await call.administration.topics.topics.stats(call.topic)
+
+
+async def _statistics(call: Call) -> Topic:
+    return topic_statistics(await _stats(call), call.query)
+
+
+async def _partitioned_statistics(call: Call) -> Partitioned:
+    return partitioned_statistics(await _stats(call), call.query, each=call.query.per_partition)
+
+
+async def _refuse_partitioned(call: Call) -> None:
+    """Raise NotSupported if the topic is partitioned."""
+    name = TopicName.parse(call.topic)
+    if name.persistent and name.partition < 0:
+        found = await call.administration.topics.topics.get(call.topic)
+        if found.partitions:
+            raise NotSupported(
+                f"this call needs a single partition: {name.full} has {found.partitions}"
+                f" partitions; name one, such as {name.with_partition(0).full}"
+            )
+
+
+async def _last_id(call: Call) -> MessageId | None:
+    await _refuse_partitioned(call)
+    return next(iter(await call.administration.topics.messages.last_ids(call.topic)), None)
+
+
+async def _internal_statistics(call: Call) -> Internal:
+    last = position_of(await _last_id(call))
+    return internal_statistics(await _stats(call), last)
+
+
+async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
+    last_ids = await call.administration.topics.messages.last_ids(call.topic)
+    last = {one.partition: one for one in last_ids}
+    partitions = (await _stats(call)).partitions
+    return PartitionedInternal(
+        metadata=PartitionedTopic(partitions=len(partitions)),
+        partitions={
+            one.topic: internal_statistics(
+                one, position_of(last.get(TopicName.parse(one.topic).partition))
+            )
+            for one in partitions
+        },
+    )
+
+
+async def _last_message_id(call: Call) -> Position:
+    return position_of(await _last_id(call))
+
+
+async def _first_message_id(call: Call) -> Position:
+    await _refuse_partitioned(call)
+    from_ms = call.path["milliseconds"]
+    found = await call.administration.topics.messages.first_ids(call.topic, from_ms)
+    if not found:
+        raise MessageNotFound(
+            f"{call.topic} has no message stored at or after {from_ms} ms since 1970"
+        )
+    return position_of(found[0])
+
+
+async def _unload(call: Call) -> None:
+    await call.administration.topics.topics.unload(call.topic)
+
+
+async def _terminate(call: Call) -> Position:
+    await _refuse_partitioned(call)
+    last = await call.administration.topics.topics.terminate(call.topic)
+    return position_of(next(iter(last), None))
+
+
+async def _terminate_partitions(call: Call) -> dict[int, Position]:
+    if not (await call.administration.topics.topics.get(call.topic)).partitions:
+        raise NotSupported(f"{call.topic} is not partitioned; leave /partitions out of the path")
+    last = await call.administration.topics.topics.terminate(call.topic)
+    return {message_id.partition: position_of(message_id) for message_id in last}
+
+
+async def _compact(call: Call) -> None:
+    await call.administration.topics.topics.compact(call.topic)
+
+
+async def _compaction(call: Call) -> CompactionStatus:
+    state = (await call.administration.topics.topics.stats(call.topic)).compaction
+    state = state or CompactionStats()
+    return CompactionStatus.model_validate({"status": state.status, "last_error": state.last_error})
+
+
+async def _truncate(call: Call) -> None:
+    await call.administration.topics.topics.truncate(call.topic)
+
+
+async def _message(call: Call) -> object:
+    place = MessageId(
+        TopicName.parse(call.topic).partition,
+        call.path["ledger"],
+        call.path["entry"],
+        call.query.batch_index,
+    )
+    return message_response(await call.administration.topics.messages.get(call.topic, place))
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/namespaces/{tenant}/{namespace}/topics",
+        "topics.list",
+        "List the topics of a namespace, with one name per partition",
+        _topics_of_namespace,
+        response=list[str],
+        query=Domains,
+    ),
+    Route(
+        "GET",
+        NAMESPACE,
+        "topics.list",
+        "List the topics of a namespace, with one name per partition",
+        _topics,
+        response=list[str],
+        query=TopicsPage,
+    ),
+    Route(
+        "GET",
+        f"{NAMESPACE}/partitioned",
+        "topics.list",
+        "List the partitioned topics of a namespace",
+        _partitioned_topics,
+        response=list[str],
+        query=TopicsPage,
+    ),
+    Route(
+        "PUT",
+        TOPIC,
+        "topics.create",
+        "Create a topic without partitions; the body has its properties",
+        _create,
+        body=MapOf[str, str] | None,
+    ),
+    Route(
+        "DELETE", TOPIC, "topics.delete", "Delete a topic with its messages", _delete, query=Force
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/partitions",
+        "topics.get",
+        "Get the number of partitions of a topic; 0 means not partitioned",
+        _partitions,
+        response=PartitionedTopic,
+        query=Creation,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/properties",
+        "topics.get",
+        "Get the properties of a topic",
+        _properties,
+        response=dict[str, str],
+    ),
+    Route(
+        "PUT",
+        f"{TOPIC}/partitions",
+        "topics.create",
+        "Create a partitioned topic",
+        _create_partitioned,
+        body=Partitions | PartitionedTopic,
+        bad_value=HTTPStatus.NOT_ACCEPTABLE,
+    ),
+    Route(
+        "POST",
+        f"{TOPIC}/partitions",
+        "topics.grow",
+        "Increase the number of partitions of a topic; use resize to keep keys in order",
+        _grow,
+        body=Partitions,
+        bad_value=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "POST",
+        f"{TOPIC}/resize",
+        "topics.resize",
+        "Add or remove partitions, and keep each key in order",
+        _resize,
+        body=Partitions,
+    ),
+    Route(
+        "DELETE",
+        f"{TOPIC}/partitions",
+        "topics.delete",
+        "Delete a topic with its partitions",
+        _delete_partitioned,
+        query=Force,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/stats",
+        "topics.stats",
+        "Get a topic's rates, sizes, producers and subscriptions",
+        _statistics,
+        response=Topic,
+        query=Details,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/partitioned-stats",
+        "topics.stats",
+        "Get the statistics of a partitioned topic",
+        _partitioned_statistics,
+        response=Partitioned,
+        query=EachPartition,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/internalStats",
+        "topics.stats",
+        "Get the ledgers and cursors of a topic",
+        _internal_statistics,
+        response=Internal,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/partitioned-internalStats",
+        "topics.stats",
+        "Get the ledgers and cursors of each partition",
+        _partitioned_internal_statistics,
+        response=PartitionedInternal,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/lastMessageId",
+        "messages.last_ids",
+        "Get the id of the newest message; -1 means that there is none",
+        _last_message_id,
+        response=Position,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/messageid/{{milliseconds}}",
+        "messages.first_ids",
+        "Get the id of the first message stored at or after a time",
+        _first_message_id,
+        response=Position,
+    ),
+    Route(
+        "PUT",
+        f"{TOPIC}/unload",
+        "topics.unload",
+        "Unload a topic; its next use loads it again",
+        _unload,
+    ),
+    Route(
+        "POST",
+        f"{TOPIC}/terminate",
+        "topics.terminate",
+        "Terminate a topic permanently, and return the id of its last message",
+        _terminate,
+        response=Position,
+    ),
+    Route(
+        "POST",
+        f"{TOPIC}/terminate/partitions",
+        "topics.terminate",
+        "Terminate a partitioned topic, and return the last id of each non-empty partition",
+        _terminate_partitions,
+        response=dict[int, Position],
+    ),
+    Route("PUT", f"{TOPIC}/compaction", "topics.compact", "Start to compact a topic", _compact),
+    Route(
+        "GET",
+        f"{TOPIC}/compaction",
+        "topics.stats",
+        "Get the status of a topic's compaction",
+        _compaction,
+        response=CompactionStatus,
+    ),
+    Route(
+        "DELETE",
+        f"{TOPIC}/truncate",
+        "topics.truncate",
+        "Delete all messages of a topic",
+        _truncate,
+    ),
+    Route(
+        "GET",
+        f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
+        "messages.get",
+        "Get the payload of a message, with its properties in headers",
+        _message,
+        response=bytes,
+        media=BYTES,
+        query=InBatch,
+    ),
+)

@@ -1,0 +1,13 @@
+"""Administration over gRPC.
+
+- `service`: the `Admin` service, which parses, authorizes and dispatches each call
+- `tenant_calls`, `topic_calls`, `permission_calls`, `access_calls`, `cluster_calls`,
+  `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
+  `broker.service.administration`
+- `balance_calls`: the calls between brokers that move topics
+- `operation_calls`: the calls between brokers that change all partitions of a topic
+- `group_calls`: the call between brokers that copies committed offsets
+- `transaction_calls`: the call between brokers that carries the steps of transactions
+- `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
+- `peers`: forwards calls to other brokers
+"""

@@ -1,0 +1,28 @@
+"""The gRPC handlers for revoked tokens and refused clients."""
+
+from __future__ import annotations
+
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill
+from magnetar.wire import admin_pb2 as pb
+
+
+class AccessCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._access = administration.access
+
+    async def RevokeToken(self, request: pb.RevokeTokenRequest, _: pb.DoneReply) -> None:
+        await self._access.revoke_token(request.token_id, request.expires_ms)
+
+    async def RestoreToken(self, request: pb.RestoreTokenRequest, _: pb.DoneReply) -> None:
+        await self._access.restore_token(request.token_id)
+
+    async def ListRevokedTokens(
+        self, _: pb.ListRevokedTokensRequest, reply: pb.RevokedTokensReply
+    ) -> None:
+        for one in await self._access.revoked_tokens():
+            fill(reply.tokens.add(), one)
+
+    async def ListRefusals(self, request: pb.ListRefusalsRequest, reply: pb.RefusalsReply) -> None:
+        for one in await self._access.refusals(only_here=request.forwarded):
+            fill(reply.refusals.add(), one)

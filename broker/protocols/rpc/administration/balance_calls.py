@@ -1,0 +1,95 @@
+"""The server and client sides of the gRPC calls that move topics between brokers."""
+
+from __future__ import annotations
+
+import asyncio
+
+from google.protobuf.message import Message
+
+from broker.cluster.balance.peer import Peer
+from broker.protocols.rpc.administration.peers import Peers
+from broker.service.administration.requests import AdministrationApi
+from broker.settings import BrokerLimits
+from magnetar.admin.codec import fill, read
+from magnetar.admin.transport import Reply, invoke
+from magnetar.admin.values import BrokerLoad
+from magnetar.errors import NotOwner, OperationTimeout
+from magnetar.wire import admin_pb2 as pb
+from metadata.brokers import BrokerRegistration
+
+Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest | pb.TakeOverTopicRequest
+
+
+class BalanceCalls:
+    """Handles the balancing calls, forwarding each to the broker that it names."""
+
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._balancer = administration.balancer
+
+    def _peer(self, request: Request) -> Peer:
+        peer = self._balancer.peer(request.broker_id)
+        if request.forwarded and peer is not self._balancer:
+            raise NotOwner(
+                f"cannot reach broker {request.broker_id}: a different broker now uses its address"
+            )
+        return peer
+
+    async def GetBrokerLoad(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:
+        fill(reply.load, await self._peer(request).load())
+
+    async def DrainBroker(self, request: pb.DrainBrokerRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._peer(request).drain(not request.resume)
+
+    async def ExpectTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).expect(request.topic)
+
+    async def HandOffTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).hand_off(request.topic, request.target_id)
+
+    async def TakeOverTopic(self, request: pb.TakeOverTopicRequest, _: pb.DoneReply) -> None:
+        await self._peer(request).take_over(request.topic, request.owner_address)
+
+
+class GrpcPeer:
+    """Implements the balancer's `Peer` by calling another broker over gRPC."""
+
+    def __init__(self, peers: Peers, limits: BrokerLimits, broker: BrokerRegistration) -> None:
+        self._transport = peers.transport(str(broker.address))
+        self._limits = limits.balance
+        self._id = broker.broker_id
+
+    async def load(self) -> BrokerLoad:
+        request = pb.BrokerRequest(broker_id=self._id)
+        reply = await self._call("GetBrokerLoad", request, pb.BrokerLoadReply)
+        return read(BrokerLoad, reply.load)
+
+    async def drain(self, draining: bool) -> int:
+        request = pb.DrainBrokerRequest(broker_id=self._id, resume=not draining)
+        return (await self._call("DrainBroker", request, pb.CountReply)).count
+
+    async def expect(self, topic: str) -> None:
+        request = pb.MoveTopicRequest(broker_id=self._id, topic=topic)
+        await self._call("ExpectTopic", request, pb.DoneReply)
+
+    async def hand_off(self, topic: str, target_id: str) -> None:
+        request = pb.MoveTopicRequest(broker_id=self._id, topic=topic, target_id=target_id)
+        await self._call("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
+
+    async def take_over(self, topic: str, owner_address: str) -> None:
+        request = pb.TakeOverTopicRequest(
+            broker_id=self._id, topic=topic, owner_address=owner_address
+        )
+        await self._call("TakeOverTopic", request, pb.DoneReply)
+
+    async def _call(
+        self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0
+    ) -> Reply:
+        timeout_s = self._limits.call_timeout_s + extra_s
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await invoke(self._transport, method, request, kind)
+        except TimeoutError:
+            raise OperationTimeout(
+                f"{self._id} did not respond to {method} within {timeout_s:g} s (setting"
+                " balance.call_timeout_s)"
+            ) from None

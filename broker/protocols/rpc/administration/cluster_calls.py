@@ -1,0 +1,45 @@
+"""The gRPC handlers for this cluster, its peers and failover."""
+
+from __future__ import annotations
+
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill
+from magnetar.wire import admin_pb2 as pb
+
+
+class ClusterCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._clusters = administration.clusters
+        self._failover = administration.failover
+        self._sharing = administration.sharing
+
+    async def ShareSettings(
+        self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply
+    ) -> None:
+        await self._sharing.respond(request, reply)
+
+    async def ListClusters(self, _: pb.ListClustersRequest, reply: pb.ClustersReply) -> None:
+        for one in await self._clusters.list():
+            fill(reply.clusters.add(), one)
+
+    async def RenameCluster(self, request: pb.ClusterRequest, _: pb.DoneReply) -> None:
+        await self._clusters.rename(request.cluster)
+
+    async def CreateCluster(self, request: pb.PeerRequest, _: pb.DoneReply) -> None:
+        await self._clusters.create(request.cluster, _given(request))
+
+    async def UpdateCluster(self, request: pb.PeerRequest, _: pb.DoneReply) -> None:
+        await self._clusters.update(request.cluster, _given(request))
+
+    async def DeleteCluster(self, request: pb.ClusterRequest, _: pb.DoneReply) -> None:
+        await self._clusters.delete(request.cluster)
+
+    async def Failover(self, request: pb.FailoverRequest, reply: pb.FailoverReply) -> None:
+        fill(
+            reply.status,
+            await self._failover.step(request.namespace, request.to_cluster, force=request.force),
+        )
+
+
+def _given(request: pb.PeerRequest) -> dict[str, str]:
+    return {field.name: value for field, value in request.ListFields() if field.name != "cluster"}

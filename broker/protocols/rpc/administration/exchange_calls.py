@@ -1,0 +1,91 @@
+"""The gRPC handlers for exchanges, queues and bindings."""
+
+from __future__ import annotations
+
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill, read, table_of
+from magnetar.admin.exchange_values import BindingInfo, ExchangeInfo, QueueInfo
+from magnetar.wire import admin_pb2 as pb
+
+
+class ExchangeCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._exchanges = administration.exchanges
+
+    async def ListExchanges(self, request: pb.TopologyRequest, reply: pb.TopologyReply) -> None:
+        found, reply.next_page = await self._exchanges.exchanges(request.namespace, request.page)
+        for one in found:
+            fill(reply.exchanges.add(), one)
+
+    async def ListQueues(self, request: pb.TopologyRequest, reply: pb.TopologyReply) -> None:
+        found, reply.next_page = await self._exchanges.queues(request.namespace, request.page)
+        for one in found:
+            fill(reply.queues.add(), one)
+
+    async def ListBindings(self, request: pb.TopologyRequest, reply: pb.TopologyReply) -> None:
+        found, reply.next_page = await self._exchanges.bindings(request.namespace, request.page)
+        for one in found:
+            fill(reply.bindings.add(), one)
+
+    async def GetExchange(self, request: pb.ExchangeRequest, reply: pb.ExchangeReply) -> None:
+        fill(reply.exchange, await self._exchanges.exchange(request.namespace, request.exchange))
+
+    async def CreateExchange(self, request: pb.CreateExchangeRequest, _: pb.DoneReply) -> None:
+        info = ExchangeInfo(
+            request.exchange,
+            request.type,
+            request.durable,
+            request.auto_delete,
+            request.internal,
+            table_of(request.arguments),
+        )
+        await self._exchanges.create_exchange(request.namespace, info, dry_run=request.dry_run)
+
+    async def DeleteExchange(self, request: pb.DeleteExchangeRequest, _: pb.DoneReply) -> None:
+        await self._exchanges.delete_exchange(
+            request.namespace, request.exchange, if_unused=request.if_unused
+        )
+
+    async def CreateBinding(self, request: pb.BindingRequest, _: pb.DoneReply) -> None:
+        info = read(BindingInfo, request)
+        await self._exchanges.bind(request.namespace, info, dry_run=request.dry_run)
+
+    async def DeleteBinding(self, request: pb.BindingRequest, _: pb.DoneReply) -> None:
+        info = read(BindingInfo, request)
+        await self._exchanges.unbind(request.namespace, info, dry_run=request.dry_run)
+
+    async def RouteMessage(self, request: pb.RouteRequest, reply: pb.NamesReply) -> None:
+        found = await self._exchanges.route(
+            request.namespace, request.exchange, request.routing_key, table_of(request.headers)
+        )
+        reply.names.extend(found)
+
+    async def PublishToExchange(
+        self, request: pb.PublishToExchangeRequest, reply: pb.NamesReply
+    ) -> None:
+        found = await self._exchanges.publish(
+            request.namespace,
+            request.exchange,
+            request.routing_key,
+            request.payload,
+            table_of(request.headers),
+            request.priority,
+            request.ttl_ms,
+        )
+        reply.names.extend(found)
+
+    async def GetQueue(self, request: pb.QueueRequest, reply: pb.QueueReply) -> None:
+        fill(reply.stats, await self._exchanges.queue(request.namespace, request.queue))
+
+    async def CreateQueue(self, request: pb.CreateQueueRequest, _: pb.DoneReply) -> None:
+        arguments = table_of(request.arguments)
+        info = QueueInfo(request.queue, request.durable, request.auto_delete, arguments)
+        await self._exchanges.create_queue(request.namespace, info, dry_run=request.dry_run)
+
+    async def PurgeQueue(self, request: pb.QueueRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._exchanges.purge(request.namespace, request.queue)
+
+    async def DeleteQueue(self, request: pb.DeleteQueueRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._exchanges.delete_queue(
+            request.namespace, request.queue, if_unused=request.if_unused, if_empty=request.if_empty
+        )

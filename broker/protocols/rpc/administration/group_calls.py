@@ -1,0 +1,45 @@
+"""The server and client sides of the gRPC call that copies committed offsets between brokers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from broker.features.groups.api import MirroredOffset
+from broker.protocols.rpc.administration.peers import Peers
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.transport import invoke
+from magnetar.wire import admin_pb2 as pb
+from metadata.brokers import BrokerRegistration
+
+
+class GroupCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._mirror = administration.offset_mirror
+
+    async def MirrorOffsets(
+        self, request: pb.MirrorOffsetsRequest, reply: pb.MirrorOffsetsReply
+    ) -> None:
+        offsets = [
+            MirroredOffset(
+                one.topic,
+                one.topic_created_ms,
+                one.group,
+                max(one.offset, -1),
+                max(one.time_ms, 0),
+            )
+            for one in request.offsets
+        ]
+        done = await self._mirror.receive(offsets)
+        reply.done.extend(done)
+        reply.offsets.extend(offsets[index].offset for index in done)  # for release 0.3
+
+
+async def send_offsets(
+    peers: Peers, broker: BrokerRegistration, offsets: Sequence[MirroredOffset]
+) -> Sequence[int]:
+    request = pb.MirrorOffsetsRequest(
+        offsets=[pb.MirroredOffset(**one._asdict()) for one in offsets]
+    )
+    transport = peers.transport(str(broker.address))
+    reply = await invoke(transport, "MirrorOffsets", request, pb.MirrorOffsetsReply)
+    return reply.done

@@ -1,0 +1,172 @@
+"""The server and client sides of the gRPC calls for searches, traces and diagnoses."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from operator import attrgetter
+from typing import Any, Final
+
+from broker.service.administration.inspection import Symptoms, UsageReport
+from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.search.values import (
+    PartitionMatches,
+    SearchPosition,
+    SearchQuery,
+)
+from broker.service.monitoring.history import BrokerSample
+from broker.service.monitoring.usage import TopicUsage
+from magnetar.admin.codec import fill, id_message, id_of, read, scheduled_id_of
+from magnetar.admin.inspection_values import MessageTrace, SearchPage
+from magnetar.admin.topic_values import ReplicationStats, StoredMessage
+from magnetar.admin.transport import Transport, invoke
+from magnetar.message_id import MessageId
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.scheduled_id import ScheduledId
+from magnetar.wire import admin_pb2 as pb
+
+ROWS_PER_TURN: Final = 500
+"""The number of rows to convert before yielding to the event loop."""
+MESSAGES_PER_TURN: Final = 50
+_USAGE_NUMBERS: Final = TopicUsage._fields[:-1]
+_usage_numbers = attrgetter(*_USAGE_NUMBERS)
+
+
+class InspectionCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._search = administration.search
+        self._trace = administration.trace
+        self._diagnosis = administration.diagnosis
+        self._here = administration.here.inspection
+
+    async def SearchMessages(
+        self, request: pb.SearchMessagesRequest, reply: pb.SearchMessagesReply
+    ) -> None:
+        query = SearchQuery(
+            request.key if request.HasField("key") else None,
+            request.contains,
+            request.where,
+            request.since_ms,
+            request.until_ms,
+            not request.skip_delayed,
+        )
+        found = await self._search.page(
+            request.topic,
+            query,
+            dead_letters=not request.skip_dead_letters,
+            page_size=request.page_size,
+            page=request.page,
+        )
+        await _fill_in_turns(reply, found)
+
+    async def SearchPartition(
+        self, request: pb.SearchPartitionRequest, reply: pb.SearchPartitionReply
+    ) -> None:
+        query, position = read(SearchQuery, request.query), read(SearchPosition, request.position)
+        found = await self._here.search(request.topic, query, position, request.max_messages)
+        await _fill_in_turns(reply.matches, found)
+
+    async def TraceMessage(
+        self, request: pb.TraceMessageRequest, reply: pb.TraceMessageReply
+    ) -> None:
+        message_id = (scheduled_id_of if request.scheduled else id_of)(request.message_id)
+        trace = self._here.trace if request.forwarded else self._trace.of
+        fill(reply.trace, await trace(request.topic, message_id))
+
+    async def Diagnose(self, request: pb.DiagnoseRequest, reply: pb.DiagnoseReply) -> None:
+        for one in await self._diagnosis.findings(request.topic):
+            fill(reply.findings.add(), one)
+
+    async def ListTopicUsage(
+        self, request: pb.ListTopicUsageRequest, reply: pb.ListTopicUsageReply
+    ) -> None:
+        rows, reply.complete = await self._here.usage(request.prefix)
+        for number, row in enumerate(rows, 1):
+            # The codec is too slow for a row per topic.
+            added = reply.topics.add(**dict(zip(_USAGE_NUMBERS, row, strict=False)))
+            for link in row.replication:
+                fill(added.replication.add(), link)
+            if number % ROWS_PER_TURN == 0:
+                await yield_to_loop()
+
+    async def ListSymptoms(
+        self, request: pb.ListSymptomsRequest, reply: pb.ListSymptomsReply
+    ) -> None:
+        fill(reply, await self._here.symptoms(request.topic))
+
+    async def GetBrokerHistory(
+        self, request: pb.BrokerHistoryRequest, reply: pb.BrokerHistoryReply
+    ) -> None:
+        for one in await self._here.history(request.since_ms):
+            reply.samples.add(**one._asdict())
+
+
+async def _fill_in_turns(reply: Any, found: SearchPage | PartitionMatches) -> None:
+    fill(reply, replace(found, messages=()))
+    for number, message in enumerate(found.messages, 1):
+        fill(reply.messages.add(), message)
+        if number % MESSAGES_PER_TURN == 0:
+            await yield_to_loop()
+
+
+class RemoteInspection:
+    """Implements `Inspection` by calling another broker over gRPC."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def search(
+        self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
+    ) -> PartitionMatches:
+        request = pb.SearchPartitionRequest(topic=topic, max_messages=max_messages)
+        fill(request.query, query)
+        fill(request.position, position)
+        reply = await invoke(self._transport, "SearchPartition", request, pb.SearchPartitionReply)
+        messages = []
+        for number, message in enumerate(reply.matches.messages, 1):
+            messages.append(read(StoredMessage, message))
+            if number % MESSAGES_PER_TURN == 0:
+                await yield_to_loop()
+        reply.matches.ClearField("messages")
+        return replace(read(PartitionMatches, reply.matches), messages=tuple(messages))
+
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+        request = pb.TraceMessageRequest(
+            topic=topic,
+            message_id=id_message(message_id),
+            scheduled=isinstance(message_id, ScheduledId),
+        )
+        reply = await invoke(self._transport, "TraceMessage", request, pb.TraceMessageReply)
+        return read(MessageTrace, reply.trace)
+
+    async def usage(self, prefix: str) -> UsageReport:
+        request = pb.ListTopicUsageRequest(prefix=prefix)
+        reply = await invoke(self._transport, "ListTopicUsage", request, pb.ListTopicUsageReply)
+        rows = []
+        for number, one in enumerate(reply.topics, 1):
+            links = tuple(read(ReplicationStats, link) for link in one.replication)
+            rows.append(TopicUsage._make((*_usage_numbers(one), links)))
+            if number % ROWS_PER_TURN == 0:
+                await yield_to_loop()
+        return UsageReport(rows, reply.complete)
+
+    async def symptoms(self, topic: str) -> Symptoms:
+        request = pb.ListSymptomsRequest(topic=topic)
+        return read(
+            Symptoms, await invoke(self._transport, "ListSymptoms", request, pb.ListSymptomsReply)
+        )
+
+    async def history(self, since_ms: int) -> list[BrokerSample]:
+        request = pb.BrokerHistoryRequest(since_ms=since_ms)
+        reply = await invoke(self._transport, "GetBrokerHistory", request, pb.BrokerHistoryReply)
+        return [
+            BrokerSample(
+                one.time_ms,
+                one.incoming_per_second,
+                one.outgoing_per_second,
+                one.backlog_messages,
+                one.storage_bytes,
+                one.topics,
+                tuple(one.publish_latencies),
+            )
+            for one in reply.samples
+        ]

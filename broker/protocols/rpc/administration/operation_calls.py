@@ -1,0 +1,125 @@
+"""The server and client sides of the gRPC calls for operations on partitioned topics."""
+
+from __future__ import annotations
+
+from broker.api.requests import InitialPosition, Joining, SubscriptionKind
+from broker.service.administration.operation_values import (
+    PartitionSubscription,
+    Prepared,
+    Proposal,
+)
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.transport import Transport, invoke
+from magnetar.errors import NotSupported
+from magnetar.wire import admin_pb2 as pb
+from metadata.operations import OperationKind
+from metadata.subscriptions import SubscriptionSettings
+
+
+class OperationCalls:
+    """Handles the prepare and apply steps at a partition's owner."""
+
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._here = administration.here.operations
+
+    async def PrepareOperation(
+        self, request: pb.PrepareOperationRequest, reply: pb.PrepareOperationReply
+    ) -> None:
+        try:
+            proposal = Proposal(
+                OperationKind(request.kind) if request.kind else None,
+                request.subscription,
+                request.amount if request.HasField("amount") else None,
+                InitialPosition(request.initial_position),
+                request.time_ms,
+                SubscriptionKind(request.type),
+                _settings_of(request.settings) if request.HasField("settings") else None,
+                Joining(request.joining),
+            )
+        except ValueError as error:
+            raise NotSupported(f"this broker does not support the operation: {error}") from error
+        prepared = await self._here.prepare(request.topic, proposal)
+        reply.targets.update(prepared.targets)
+        reply.terminated, reply.skipped_messages = prepared.terminated, prepared.skipped_messages
+        for one in prepared.subscriptions:
+            reply.subscriptions.add(
+                name=one.name,
+                type=one.type,
+                created_ms=one.created_ms,
+                in_use=one.in_use,
+                replicated=one.replicated,
+                settings=_settings_message(one.settings),
+            )
+
+    async def ApplyOperation(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._here.apply(request.topic, request.key, request.operation_id)
+
+    async def GetReachedEpoch(self, request: pb.ReachedEpochRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._here.reached_epoch(
+            request.topic, request.subscription, request.peer
+        )
+
+
+class RemoteOperations:
+    """Implements `PartitionOperations` by calling another broker over gRPC."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def prepare(self, topic: str, proposal: Proposal) -> Prepared:
+        request = pb.PrepareOperationRequest(
+            topic=topic,
+            kind=proposal.kind or "",
+            subscription=proposal.subscription,
+            amount=proposal.amount,
+            initial_position=proposal.initial,
+            time_ms=proposal.time_ms,
+            type=proposal.type,
+            joining=proposal.joining,
+            settings=None if proposal.settings is None else _settings_message(proposal.settings),
+        )
+        reply = await invoke(self._transport, "PrepareOperation", request, pb.PrepareOperationReply)
+        subscriptions = tuple(
+            PartitionSubscription(
+                one.name,
+                SubscriptionKind(one.type),
+                one.created_ms,
+                one.in_use,
+                one.replicated,
+                _settings_of(one.settings),
+            )
+            for one in reply.subscriptions
+        )
+        return Prepared(
+            dict(reply.targets), subscriptions, reply.terminated, reply.skipped_messages
+        )
+
+    async def apply(self, topic: str, key: str, operation_id: str) -> int:
+        request = pb.ApplyOperationRequest(topic=topic, key=key, operation_id=operation_id)
+        return (await invoke(self._transport, "ApplyOperation", request, pb.CountReply)).count
+
+    async def reached_epoch(self, topic: str, subscription: str, peer: str) -> int:
+        request = pb.ReachedEpochRequest(topic=topic, subscription=subscription, peer=peer)
+        return (await invoke(self._transport, "GetReachedEpoch", request, pb.CountReply)).count
+
+
+def _settings_message(settings: SubscriptionSettings) -> pb.SubscriptionSettings:
+    return pb.SubscriptionSettings(
+        tags=settings.tags,
+        filter=settings.expression,
+        hold_failed_keys=settings.hold_failed_keys,
+        max_deliveries=settings.max_deliveries,
+        dead_letter_topic=settings.dead_letter_topic,
+        roles=settings.roles,
+    )
+
+
+def _settings_of(message: pb.SubscriptionSettings) -> SubscriptionSettings:
+    return SubscriptionSettings(
+        message.tags,
+        message.filter,
+        message.hold_failed_keys,
+        message.max_deliveries,
+        message.dead_letter_topic,
+        tuple(message.roles),
+    )

@@ -1,0 +1,120 @@
+"""The gRPC handlers for tenants, namespaces, policies, brokers and bookies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from broker.service.administration.listing import split_namespace
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill, policy_message, policy_of
+from magnetar.admin.values import PolicyValue
+from magnetar.errors import InvalidArgument
+from magnetar.topic import TopicName
+from magnetar.wire import admin_pb2 as pb
+
+
+class TenantCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._tenants = administration.tenants
+        self._namespace_deletion = administration.namespace_deletion
+        self._policies = administration.policies
+        self._members = administration.members
+
+    async def CreateTenant(self, request: pb.CreateTenantRequest, reply: pb.TenantReply) -> None:
+        fill(
+            reply.tenant,
+            await self._tenants.create_tenant(
+                request.tenant,
+                admin_roles=tuple(request.admin_roles),
+                allowed_clusters=tuple(request.allowed_clusters),
+                properties=dict(request.properties),
+            ),
+        )
+
+    async def ListTenants(self, _: pb.ListTenantsRequest, reply: pb.NamesReply) -> None:
+        reply.names.extend(await self._tenants.list_tenants())
+
+    async def GetTenant(self, request: pb.GetTenantRequest, reply: pb.TenantReply) -> None:
+        fill(reply.tenant, await self._tenants.get_tenant(request.tenant))
+
+    async def DeleteTenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
+        await self._tenants.delete_tenant(request.tenant)
+
+    async def CreateNamespace(
+        self, request: pb.CreateNamespaceRequest, reply: pb.NamespaceReply
+    ) -> None:
+        tenant, name = split_namespace(request.namespace)
+        policies = {key: policy_of(value) for key, value in request.policies.items()}
+        fill(reply.namespace, await self._tenants.create_namespace(tenant, name, policies))
+
+    async def ListNamespaces(self, request: pb.ListNamespacesRequest, reply: pb.NamesReply) -> None:
+        reply.names.extend(await self._tenants.list_namespaces(request.tenant))
+
+    async def GetNamespace(self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply) -> None:
+        found = await self._tenants.get_namespace(*split_namespace(request.namespace))
+        fill(reply.namespace, found)
+
+    async def DeleteNamespace(self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply) -> None:
+        await self._namespace_deletion.delete(*split_namespace(request.namespace))
+
+    async def SetPolicies(self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply) -> None:
+        changes = {
+            change.name: policy_of(change.value) if change.HasField("value") else None
+            for change in request.changes
+        }
+        namespace, topic = _level(request)
+        if topic is not None:
+            await self._tenants.change_topic_policies(topic, changes)
+        elif namespace is not None:
+            await self._tenants.change_namespace_policies(*namespace, changes)
+        else:
+            await self._tenants.change_cluster_policies(changes)
+        await self._get(namespace, topic, reply)
+
+    async def GetPolicies(self, request: pb.GetPoliciesRequest, reply: pb.PoliciesReply) -> None:
+        await self._get(*_level(request), reply)
+
+    async def _get(
+        self, namespace: tuple[str, str] | None, topic: TopicName | None, reply: pb.PoliciesReply
+    ) -> None:
+        found: Mapping[str, PolicyValue]
+        if topic is not None:
+            found = await self._policies.of_topic(topic)
+        elif namespace is not None:
+            found = await self._policies.of_namespace(*namespace)
+        else:
+            found = await self._policies.of_cluster()
+        for name, value in found.items():
+            reply.policies[name].CopyFrom(policy_message(value))
+
+    async def EffectivePolicies(
+        self, request: pb.GetPoliciesRequest, reply: pb.EffectivePoliciesReply
+    ) -> None:
+        namespace, topic = _level(request)
+        for one in await self._policies.effective(namespace=namespace, topic=topic):
+            fill(reply.policies.add(), one)
+
+    async def ListBrokers(self, _: pb.ListBrokersRequest, reply: pb.ListBrokersReply) -> None:
+        for one in await self._members.brokers():
+            fill(reply.brokers.add(), one)
+
+    async def ListBookies(self, _: pb.ListBookiesRequest, reply: pb.ListBookiesReply) -> None:
+        for one in await self._members.bookies():
+            fill(reply.bookies.add(), one)
+
+
+def _level(
+    request: pb.SetPoliciesRequest | pb.GetPoliciesRequest,
+) -> tuple[tuple[str, str] | None, TopicName | None]:
+    """Return the (namespace, topic) whose policies the request refers to.
+
+    Both values are None for the cluster's policies. Raises InvalidArgument if the request names
+    both a namespace and a topic.
+    """
+    if request.namespace and request.topic:
+        raise InvalidArgument(
+            "give a namespace or a topic, not both; omit both for the cluster's policies"
+        )
+    if request.topic:
+        return None, TopicName.parse(request.topic)
+    return (split_namespace(request.namespace) if request.namespace else None), None

@@ -1,0 +1,252 @@
+"""The gRPC handlers for topics, subscriptions, messages and delayed messages."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.routing import OwnerAdministration
+from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
+from magnetar.admin.schedule import OUTCOME
+from magnetar.admin.schedule_values import ScheduleOutcome
+from magnetar.admin.topics import MAX_INT64
+from magnetar.enums import InitialPosition
+from magnetar.errors import InvalidArgument
+from magnetar.wire import admin_pb2 as pb
+from metadata.layouts import Layout
+
+
+class Forwardable(Protocol):
+    """A request with a flag that says whether another broker forwarded it."""
+
+    forwarded: bool
+
+
+class TopicCalls:
+    """Routes calls to the topic's owner. Calls that another broker forwarded run locally."""
+
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._topics = administration.topics
+        self._here: OwnerAdministration = administration.here
+        self._clock = administration.clock
+        self._subscribing = administration.subscribing
+        self._patterns = administration.patterns
+
+    def _for(self, request: Forwardable) -> OwnerAdministration:
+        return self._here if request.forwarded else self._topics
+
+    # --- topics
+
+    async def CreateTopic(self, request: pb.CreateTopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(
+            reply.topic,
+            await self._topics.topics.create(
+                request.topic, request.partitions, dict(request.properties)
+            ),
+        )
+
+    async def GrowTopic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(reply.topic, await self._topics.topics.grow(request.topic, request.partitions))
+
+    async def ResizeTopic(self, request: pb.ResizeTopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(reply.topic, await self._topics.topics.resize(request.topic, request.partitions))
+
+    async def ShareLayout(self, request: pb.ShareLayoutRequest, reply: pb.DoneReply) -> None:
+        layout = Layout(
+            request.partitions,
+            decided_ms=request.decided_ms,
+            versions=tuple(sorted(request.versions.items())),
+        )
+        await self._topics.topics.resizing.follow_peer(
+            request.topic, layout, request.readable_partitions
+        )
+
+    async def ListTopics(self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply) -> None:
+        fill(
+            reply,
+            await self._for(request).topics.list(
+                request.namespace,
+                request.pattern,
+                page_size=request.page_size,
+                page=request.page,
+                include_internal=request.include_internal,
+            ),
+        )
+
+    async def GetTopic(self, request: pb.TopicRequest, reply: pb.TopicInfoReply) -> None:
+        fill(reply.topic, await self._topics.topics.get(request.topic))
+
+    async def TopicStats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
+        fill(reply.stats, await self._for(request).topics.stats(request.topic))
+
+    async def TerminateTopic(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
+        for message_id in await self._for(request).topics.terminate(request.topic):
+            reply.message_ids.append(id_message(message_id))
+
+    async def TruncateTopic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._for(request).topics.truncate(request.topic)
+
+    async def CompactTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
+        await self._for(request).topics.compact(request.topic)
+
+    async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
+        await self._for(request).topics.unload(request.topic)
+
+    async def DeleteTopic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
+        if request.forwarded:
+            await self._here.topics.delete(request.topic, request.force)
+        else:
+            await self._topics.topics.delete(
+                request.topic, request.force, allow_internal=request.allow_internal
+            )
+
+    async def WhySpace(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
+        fill(reply.report, await self._for(request).topics.why_space(request.topic))
+
+    # --- subscriptions
+
+    async def CreateSubscription(
+        self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply
+    ) -> None:
+        start = where_of(request.start) if request.HasField("start") else InitialPosition.Latest
+        await self._for(request).subscriptions.create(request.topic, request.subscription, start)
+
+    async def ListSubscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
+        reply.names.extend(await self._for(request).subscriptions.list(request.topic))
+
+    async def SubscriptionStats(
+        self, request: pb.SubscriptionRequest, reply: pb.SubscriptionStatsReply
+    ) -> None:
+        subscriptions = self._for(request).subscriptions
+        fill(
+            reply.stats,
+            await subscriptions.stats(request.topic, request.subscription, member=request.member),
+        )
+
+    async def DeleteSubscription(
+        self, request: pb.DeleteSubscriptionRequest, _: pb.DoneReply
+    ) -> None:
+        await self._for(request).subscriptions.delete(
+            request.topic, request.subscription, request.force, member=request.member
+        )
+
+    async def SubscribePattern(
+        self, request: pb.SubscriberRequest, reply: pb.SubscribePatternReply
+    ) -> None:
+        if request.topic:  # permissions were checked for the topic, not for the namespace
+            raise InvalidArgument("a pattern subscription must name a namespace, not a topic")
+        reply.subscribed_ms = await self._patterns.subscribe(
+            request.namespace, request.pattern, request.subscription, request.member
+        )
+
+    async def Unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
+        if request.topic:
+            await self._subscribing.leave(request.topic, request.subscription, request.member)
+        else:
+            await self._patterns.unsubscribe(
+                request.namespace, request.pattern, request.subscription, request.member
+            )
+
+    async def SeekSubscription(self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply) -> None:
+        if not request.HasField("where"):
+            raise InvalidArgument("a seek needs a position or a time")
+        await self._for(request).subscriptions.seek(
+            request.topic, request.subscription, where_of(request.where), member=request.member
+        )
+
+    async def SkipMessages(self, request: pb.SkipMessagesRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._for(request).subscriptions.skip(
+            request.topic, request.subscription, request.messages, member=request.member
+        )
+
+    async def ReplicateSubscription(
+        self, request: pb.SubscriptionRequest, _reply: pb.DoneReply
+    ) -> None:
+        await self._for(request).subscriptions.replicate(request.topic, request.subscription)
+
+    async def ClearBacklog(self, request: pb.SubscriptionRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._for(request).subscriptions.clear_backlog(
+            request.topic, request.subscription, member=request.member
+        )
+
+    async def ExpireMessages(self, request: pb.ExpireMessagesRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._for(request).subscriptions.expire(
+            request.topic, request.subscription, request.older_than_ms, member=request.member
+        )
+
+    async def PeekMessages(
+        self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
+    ) -> None:
+        found = await self._for(request).subscriptions.peek(
+            request.topic,
+            request.subscription,
+            request.max_messages,
+            member=request.member,
+            after=[id_of(one) for one in request.after],
+        )
+        for message in found:
+            fill(reply.messages.add(), message)
+        reply.stopped_at.extend(map(id_message, found.stopped_at))
+
+    # --- messages
+
+    async def GetMessage(self, request: pb.GetMessageRequest, reply: pb.GetMessageReply) -> None:
+        fill(
+            reply.message,
+            await self._for(request).messages.get(request.topic, id_of(request.message_id)),
+        )
+
+    async def FirstMessageIds(
+        self, request: pb.FirstMessageIdsRequest, reply: pb.MessageIdsReply
+    ) -> None:
+        messages = self._for(request).messages
+        for message_id in await messages.first_ids(request.topic, request.from_ms):
+            reply.message_ids.append(id_message(message_id))
+
+    async def LastMessageIds(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
+        for message_id in await self._for(request).messages.last_ids(request.topic):
+            reply.message_ids.append(id_message(message_id))
+
+    # --- the schedule
+
+    async def ListScheduled(
+        self, request: pb.ListScheduledRequest, reply: pb.ListScheduledReply
+    ) -> None:
+        fill(
+            reply,
+            await self._for(request).schedule.list(
+                request.topic,
+                from_ms=request.from_ms,
+                until_ms=request.until_ms,
+                page_size=request.page_size,
+                page=request.page,
+            ),
+        )
+
+    async def CountScheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
+        reply.count = await self._for(request).schedule.count(request.topic)
+
+    async def CancelScheduled(
+        self, request: pb.CancelScheduledRequest, reply: pb.ScheduleOutcomeReply
+    ) -> None:
+        reply.outcome = _outcome(
+            await self._for(request).schedule.cancel(
+                request.topic, scheduled_id_of(request.scheduled_id)
+            )
+        )
+
+    async def MoveScheduled(
+        self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
+    ) -> None:
+        at_ms = request.deliver_at_ms
+        if request.deliver_after_ms:
+            at_ms = min(self._clock.wall_ms() + request.deliver_after_ms, MAX_INT64)
+        reply.outcome = _outcome(
+            await self._for(request).schedule.move(
+                request.topic, scheduled_id_of(request.scheduled_id), at_ms
+            )
+        )
+
+
+def _outcome(outcome: ScheduleOutcome) -> pb.ScheduleOutcome.ValueType:
+    return pb.ScheduleOutcome.Value(f"{OUTCOME}{outcome.value.upper()}")

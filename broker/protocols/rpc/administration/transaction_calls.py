@@ -1,0 +1,82 @@
+"""The server and client sides of the gRPC call that carries the steps of transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from broker.api.transactions import (
+    Action,
+    ProducerEpoch,
+    Status,
+    Step,
+    StepResult,
+    TransactionInfo,
+    Use,
+)
+from broker.protocols.rpc.administration.peers import Peers
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.transport import invoke
+from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.wire import admin_pb2 as pb
+from magnetar.wire.errors import to_error, to_exception
+from metadata.brokers import BrokerRegistration
+
+
+class TransactionCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._router = administration.transaction_router
+
+    async def StepTransaction(
+        self, request: pb.StepTransactionRequest, reply: pb.StepTransactionReply
+    ) -> None:
+        if request.action not in [*Action]:
+            raise InvalidArgument(f"unknown action {request.action!r:.100} for a transaction")
+        one = request.transaction
+        info = TransactionInfo(
+            one.transaction_id,
+            one.coordinator,
+            one.role,
+            one.timeout_ms,
+            one.begun_ms,
+            one.transactional_id,
+            ProducerEpoch(one.producer_id, one.producer_epoch),
+        )
+        step = Step(Action(request.action), info, [*request.participants], _uses(request.uses))
+        results = await self._router.receive(step, request.topics)
+        for result in (results[topic] for topic in request.topics):
+            if isinstance(result, MagnetarError):
+                reply.results.add(error=to_error(result))
+            else:
+                reply.results.add(**result._asdict() | {"uses": _encoded(result.uses)})
+
+
+async def send_step(
+    peers: Peers, broker: BrokerRegistration, step: Step, topics: Sequence[str]
+) -> dict[str, StepResult | MagnetarError]:
+    fields = step.transaction._asdict()
+    fields["producer_id"], fields["producer_epoch"] = fields.pop("producer")
+    request = pb.StepTransactionRequest(
+        topics=topics,
+        action=step.action,
+        transaction=pb.TransactionInfo(**fields),
+        participants=step.participants,
+        uses=_encoded(step.uses),
+    )
+    transport = peers.transport(str(broker.address))
+    reply = await invoke(transport, "StepTransaction", request, pb.StepTransactionReply)
+    return {
+        topic: to_exception(one.error)
+        if one.HasField("error")
+        else StepResult(
+            one.transaction_id, Status(one.status), one.begun_ms, one.timeout_ms, _uses(one.uses)
+        )
+        for topic, one in zip(topics, reply.results, strict=True)
+    }
+
+
+def _uses(uses: Iterable[pb.TransactionUse]) -> list[Use]:
+    return [Use(one.topic, one.subscription) for one in uses]
+
+
+def _encoded(uses: Iterable[Use]) -> list[pb.TransactionUse]:
+    return [pb.TransactionUse(**one._asdict()) for one in uses]

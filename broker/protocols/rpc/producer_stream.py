@@ -1,0 +1,176 @@
+"""The Produce stream, which connects a client's frames to a `ProducerSession`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+
+from broker.api.request_limits import check_producer_properties
+from broker.api.requests import Principal, Receipt
+from broker.protocols.rpc.stream_codec import (
+    access_of,
+    error_of,
+    layout_of,
+    produce_request,
+    receipts_frame,
+)
+from broker.protocols.rpc.stream_writer import Context, StreamWriter
+from broker.service.broker import Broker
+from broker.topic.publishing.producer_session import ProducerSession
+from magnetar import request_id
+from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
+from magnetar.runtime.network import Buffer
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.frames import decode_batches
+from magnetar.wire.multiplex import Substream
+from magnetar.wire.schemas import schema_of
+from metadata.levels import entry_formats
+
+MAX_RECEIPTS_WAITING = 10_000
+"""Above this many unsent receipts, the broker stops reading from the client."""
+
+
+class ProducerStream:
+    """One Produce stream. It ends with an error frame, a `closed` frame, or a disconnect."""
+
+    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
+        self._broker = broker
+        self._principal = principal
+        self._writer = StreamWriter(context)
+        self._receipts: list[Receipt] = []
+        self._session: ProducerSession | None = None
+        self._closing = self._waits = False
+        self._receipts_sent = asyncio.Event()
+
+    async def run(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
+        """Serve until the stream ends."""
+        try:
+            await self._writer.run_beside(self._serve(opening, frames))
+        finally:
+            if self._session is not None:
+                self._session.close()
+
+    async def _serve(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
+        keep_alive_ms = self._writer.keep_alive(
+            self._broker.clock, opening.keep_alive_ms, self._keep_alive_frame
+        )
+        try:
+            check_producer_properties(opening.properties)
+            self._session = session = await self._broker.open_producer(
+                self._principal,
+                opening.topic,
+                opening.producer_name,
+                opening.producer_epoch,
+                self._reply,
+                self._end,
+                access_of(opening, self._waiting),
+                schema_of(opening.schema) if opening.HasField("schema") else None,
+            )
+            session.on_held_up = self._held_up
+            session.on_pace = lambda: self._send_pace(session)
+            request_id.end()
+            opened = pb.ProducerOpened(
+                producer_name=session.producer_name,
+                producer_epoch=session.producer_epoch,
+                last_sequence_id=session.last_sequence_id,
+                max_message_size_bytes=session.max_message_size_bytes,
+                topic=session.topic,
+                topic_epoch=session.topic_epoch,
+                keep_alive_ms=keep_alive_ms,
+                counts_delays=True,
+                first_partitions=session.source.partitions,
+                topic_created_ms=session.topic_created_ms,
+                entry_formats=entry_formats(self._broker.format_level()),
+                schema_version=session.schema_version,
+                stores_duplicates=session.stores_duplicates,
+            )
+            self._send_pace(session, opened)
+            session.on_outdated = self._outdated
+            if session.outdated:
+                self._outdated()
+            if isinstance(frames, Substream):
+                frames.set_handler(partial(self._publish_at_once, session))
+            async for frame in frames:
+                batches, closing = _read_frame(session, frame)
+                if batches and not closing and session.congested:
+                    await session.ready()
+                for batch in batches:
+                    session.publish(batch)
+                if closing:
+                    self._closing = True
+                    self._close_if_done()
+                    return
+                while len(self._receipts) > MAX_RECEIPTS_WAITING:
+                    self._receipts_sent.clear()
+                    await self._receipts_sent.wait()
+        except MagnetarError as error:
+            self._end(error)
+            return
+        self._writer.finish()
+
+    def _publish_at_once(self, session: ProducerSession, frame: bytes) -> bool:
+        """Publish the frame's batches and return True, unless the stream's task must wait first."""
+        batches = decode_batches(frame)
+        if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
+            return False
+        for batch in batches:
+            session.publish(batch)
+        return True
+
+    def _waiting(self) -> None:
+        self._waits = True
+        self._writer.put(pb.ProduceReply(waiting=True).SerializeToString())
+
+    def _outdated(self) -> None:
+        self._writer.put(pb.ProduceReply(layout_changed=True).SerializeToString())
+
+    def _held_up(self, reason: str) -> None:
+        self._writer.put(pb.ProduceReply(held_up=reason).SerializeToString())
+
+    def _send_pace(self, session: ProducerSession, opened: pb.ProducerOpened | None = None) -> None:
+        pace = pb.Pace(**session.pace._asdict())
+        self._writer.put(pb.ProduceReply(opened=opened, pace=pace).SerializeToString())
+
+    def _keep_alive_frame(self) -> bytes | None:
+        if self._session is not None:
+            return b""
+        return pb.ProduceReply(waiting=True).SerializeToString() if self._waits else None
+
+    def _reply(self, receipts: list[Receipt]) -> None:
+        first = not self._receipts
+        self._receipts += receipts
+        if first:
+            self._writer.put_later(self._frame)
+        if self._closing:
+            asyncio.get_running_loop().call_soon(self._close_if_done)
+
+    def _frame(self) -> bytes:
+        receipts, self._receipts = self._receipts, []
+        self._receipts_sent.set()
+        return receipts_frame(receipts)
+
+    def _close_if_done(self) -> None:
+        session = self._session
+        if session is not None and (not session.outstanding or session.closed or session.barred):
+            session.close(permanently=True)  # before the reply, so that a successor can open
+            self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
+
+    def _end(self, error: MagnetarError) -> None:
+        if isinstance(error, TopicMoved):
+            self._writer.fail(error)  # the service knows which address this client can reach
+        else:
+            self._writer.finish(pb.ProduceReply(error=error_of(error)).SerializeToString())
+
+
+def _read_frame(session: ProducerSession, frame: bytes) -> tuple[Sequence[Buffer], bool]:
+    """Apply a frame's settings. Return its batches, and whether it closes the producer."""
+    if (batches := decode_batches(frame)) is not None:
+        return batches, False
+    request = produce_request(frame)
+    if request.HasField("open"):
+        raise InvalidFrame("a stream can open only one producer")
+    if request.HasField("layout"):
+        session.set_layout(layout_of(request.layout))
+    session.keeps_partition |= request.keeps_partition
+    return request.batches, request.close

@@ -1,0 +1,160 @@
+"""The unary calls Receive and Settle, for pull consumers."""
+
+from __future__ import annotations
+
+import logging
+from typing import TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from broker.api.requests import Delivery, Failed, MessagePosition, PullRequest, Settlement
+from broker.protocols.rpc.credentials import principal_of
+from broker.protocols.rpc.relay import Relay
+from broker.protocols.rpc.stream_codec import error_of, open_consumer_of, position_of, positions_of
+from broker.protocols.rpc.stream_writer import Context
+from broker.service.broker import Broker
+from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.wire import broker_pb2 as pb
+
+RELAY_SLACK_S = 5.0
+"""The extra time that a relayed call gets before it times out, beyond the client's own wait."""
+
+Request = TypeVar("Request", bound=Message)
+
+_log = logging.getLogger(__name__)
+
+
+class PullService:
+    """Handles the Receive and Settle calls of pull consumers.
+
+    A client can ask for its call to be relayed to the topic's owner.
+    """
+
+    def __init__(self, broker: Broker, relay: Relay) -> None:
+        self._broker = broker
+        self._relay = relay
+
+    async def receive(self, frame: bytes, context: Context) -> bytes:
+        """Handle a ReceiveRequest.
+
+        If the call is cancelled, its messages count as not delivered.
+        """
+        try:
+            request = parsed(pb.ReceiveRequest, frame)
+            opening = request.consumer
+            if opening.relay:
+                owner = await self._broker.owner_address(
+                    await principal_of(self._broker.access, context), opening.topic
+                )
+                opening.relay = False
+                if owner is not None:
+                    return await self._relay.call(
+                        owner,
+                        "Receive",
+                        request.SerializeToString(),
+                        request.wait_ms / 1000 + RELAY_SLACK_S,
+                        context,
+                    )
+            return await self._receive(request, context)
+        except Exception as error:
+            _log_unexpected(error)
+            return pb.ReceiveReply(error=error_of(error)).SerializeToString()
+
+    async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
+        opening = open_consumer_of(request.consumer)
+        pull = PullRequest(
+            1 if request.wait_only else request.max_messages,
+            request.max_bytes,
+            request.wait_ms / 1000,
+            request.lease_ms / 1000,
+            request.subscribe_only,
+            request.lease_id,
+        )
+        result = await self._broker.receive(
+            await principal_of(self._broker.access, context), opening, pull
+        )
+        if context.cancelled() or request.wait_only:
+            result.undelivered()
+        return pb.ReceiveReply(
+            deliveries=() if request.wait_only else map(_delivery, result.deliveries),
+            consumer_name=opening.consumer_name,
+            end_of_topic=result.end_of_topic,
+            available=request.wait_only and bool(result.deliveries),
+        ).SerializeToString()
+
+    async def settle(self, frame: bytes, context: Context) -> bytes:
+        """Handle a SettleRequest: acknowledge or release pulled messages, or extend leases."""
+        try:
+            request = parsed(pb.SettleRequest, frame)
+            if request.relay:
+                owner = await self._broker.owner_address(
+                    await principal_of(self._broker.access, context), request.topic
+                )
+                request.relay = False
+                if owner is not None:
+                    return await self._relay.call(
+                        owner, "Settle", request.SerializeToString(), RELAY_SLACK_S, context
+                    )
+            await self._broker.settle(
+                await principal_of(self._broker.access, context),
+                request.topic,
+                _settlement(request),
+            )
+        except Exception as error:
+            _log_unexpected(error)
+            return pb.SettleReply(error=error_of(error)).SerializeToString()
+        return pb.SettleReply().SerializeToString()
+
+
+def _settlement(request: pb.SettleRequest) -> Settlement:
+    negative: list[Failed] = []
+    unused: list[MessagePosition] = []
+    for given in request.negative:
+        if given.uncounted:
+            unused += positions_of(given.positions)
+        else:
+            positions = positions_of(given.positions)
+            negative.append(Failed(positions, given.delay_ms, given.reason, given.is_final))
+    return Settlement(
+        request.subscription,
+        request.consumer_name,
+        positions_of(request.individual),
+        position_of(request.cumulative) if request.HasField("cumulative") else None,
+        negative,
+        unused,
+        positions_of(request.extend),
+        request.lease_ms / 1000,
+        request.close,
+        {
+            (one.ledger_id, one.entry_id): one.append_time_ms
+            for one in (*request.individual, request.cumulative)
+            if one.append_time_ms
+        },
+        request.lease_id,
+    )
+
+
+def _delivery(delivery: Delivery) -> pb.Delivery:
+    return pb.Delivery(
+        ledger_id=delivery.ledger_id,
+        entry_id=delivery.entry_id,
+        entry=delivery.entry,
+        skip=delivery.skip,
+        redelivery_count=delivery.redelivery_count,
+        epoch=delivery.epoch,
+        picked=delivery.picked,
+    )
+
+
+def parsed(kind: type[Request], frame: bytes) -> Request:
+    message = kind()
+    try:
+        message.ParseFromString(frame)
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid {kind.__name__}: {error}") from error
+    return message
+
+
+def _log_unexpected(error: Exception) -> None:
+    if not isinstance(error, MagnetarError):
+        _log.exception("a pull failed")

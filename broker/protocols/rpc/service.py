@@ -1,0 +1,254 @@
+"""The gRPC service `Broker`, with one handler per method, working on raw frames.
+
+An invalid frame ends only its own stream, with a typed error.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+from google.protobuf.message import DecodeError
+
+from broker.api.requests import NotServing, Principal
+from broker.protocols.rpc.client_addresses import ClientAddresses
+from broker.protocols.rpc.consumer_stream import ConsumerStream
+from broker.protocols.rpc.credentials import principal_of
+from broker.protocols.rpc.multiplex_call import MultiplexCall, SubstreamContext, as_stream
+from broker.protocols.rpc.peer_channels import OpenChannel, plain_channel
+from broker.protocols.rpc.producer_stream import ProducerStream
+from broker.protocols.rpc.pull_service import PullService
+from broker.protocols.rpc.redrive_service import RedriveService
+from broker.protocols.rpc.relay import SERVICE, Relay
+from broker.protocols.rpc.renewal_service import RenewalService
+from broker.protocols.rpc.replication_stream import ReplicationStream
+from broker.protocols.rpc.stream_codec import (
+    consume_request,
+    error_of,
+    layout_message,
+    produce_request,
+)
+from broker.protocols.rpc.stream_writer import Context
+from broker.protocols.rpc.topic_watch_stream import TopicWatchStream
+from broker.protocols.rpc.transaction_service import TransactionService
+from broker.service.broker import Broker
+from broker.topic.replication.receiver import replicate_request
+from magnetar import __version__
+from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, TopicMoved
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.listener_name import LISTENER_VARIABLE
+from magnetar.wire.multiplex import MULTIPLEX_FEATURE
+
+PROTOCOL_VERSION = 1
+FEATURES = (
+    "relay",
+    "batch-indexes",
+    "filters",
+    "partitions",
+    "watch-topics",
+    "pull",
+    "redrive",
+    "renew-credentials",
+    "transactions",
+    MULTIPLEX_FEATURE,
+)
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _StreamKind:
+    """Holds what differs between the Produce, Consume and Replicate streams."""
+
+    method: str
+    endpoint: str
+    request: Callable[[bytes], Any]
+    stream: Callable[[Broker, Principal, Context], Any]
+    reply: Callable[..., Any]
+
+
+_PRODUCE = _StreamKind("Produce", "producer", produce_request, ProducerStream, pb.ProduceReply)
+_CONSUME = _StreamKind("Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply)
+_REPLICATE = _StreamKind(
+    "Replicate", "replication link", replicate_request, ReplicationStream, pb.ReplicateReply
+)
+
+
+class BrokerService:
+    """The handlers of the gRPC service `Broker`."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        cluster_id: str,
+        relays: int,
+        open_channel: OpenChannel = plain_channel,
+    ) -> None:
+        self._broker = broker
+        self._cluster_id = cluster_id
+        self.relay = Relay(relays, broker.access, open_channel)
+        self._pulls = PullService(broker, self.relay)
+        self._renewals = RenewalService(broker, open_channel)
+        self._redrives = RedriveService(broker, self.relay, self._renewals)
+        self._multiplex_calls: set[MultiplexCall] = set()
+        self.streams = 0
+
+    def handlers(self) -> grpc.GenericRpcHandler:
+        """Return the handlers, for adding to a `grpc.aio` server."""
+        methods: dict[str, Any] = {
+            "Hello": grpc.unary_unary_rpc_method_handler(self._hello),
+            "Lookup": grpc.unary_unary_rpc_method_handler(self._lookup),
+            "Produce": grpc.stream_stream_rpc_method_handler(self._produce),
+            "Consume": grpc.stream_stream_rpc_method_handler(self._consume),
+            "Multiplex": grpc.stream_stream_rpc_method_handler(self._multiplex),
+            "Replicate": grpc.stream_stream_rpc_method_handler(self._replicate),
+            "Receive": grpc.unary_unary_rpc_method_handler(self._pulls.receive),
+            "Settle": grpc.unary_unary_rpc_method_handler(self._pulls.settle),
+            "Redrive": grpc.unary_stream_rpc_method_handler(self._redrives.redrive),
+            "WatchTopics": grpc.unary_stream_rpc_method_handler(self._watch_topics),
+            "RenewCredentials": grpc.unary_unary_rpc_method_handler(self._renewals.renew),
+            **TransactionService(self._broker, self.relay).handlers(),
+        }
+        return grpc.method_handlers_generic_handler(SERVICE, methods)
+
+    async def _hello(self, frame: bytes, _context: Context) -> bytes:
+        return pb.HelloReply(
+            protocol_version=PROTOCOL_VERSION,
+            server_version=__version__,
+            features=FEATURES,
+            broker_id=self._broker.settings.broker_id,
+            cluster_id=self._cluster_id,
+            ready=self._broker.ready,
+        ).SerializeToString()
+
+    async def _lookup(self, frame: bytes, context: Context) -> bytes:
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)
+        try:
+            try:
+                request = pb.LookupRequest.FromString(frame)
+            except DecodeError as error:
+                raise InvalidFrame(f"invalid LookupRequest: {error}") from error
+            principal = await principal_of(self._broker.access, context)
+            self._check_listener(addresses.listener)
+            found = await self._broker.lookup(
+                principal,
+                request.topic,
+                addresses.inward(request.unreachable_address),
+                must_exist=request.must_exist,
+            )
+            standby = await self._broker.standby(found.topic)
+        except NotServing as error:
+            # A transport error makes the client try its next broker.
+            await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
+        except MagnetarError as error:
+            return pb.LookupReply(error=error_of(error)).SerializeToString()
+        except Exception as error:
+            _log.exception("lookup failed")
+            return pb.LookupReply(error=error_of(error)).SerializeToString()
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)  # may have changed
+        address = addresses.outward(found.owner_address)
+        return pb.LookupReply(
+            owner_address=address or found.owner_address,
+            topic=found.topic,
+            relay=found.relay or address is None,
+            partitions=found.partitions,
+            here=found.here,
+            cluster_id=self._cluster_id,
+            standby=standby,
+            layout=layout_message(found.layout),
+        ).SerializeToString()
+
+    def _check_listener(self, name: str) -> None:
+        if not name or name in self._broker.settings.listeners:
+            return
+        known = {each for one in self._broker.directory.all() for each in one.listeners}
+        # A broker that knows no listeners relays: they may be in the middle of being rolled out.
+        if known and name not in known:
+            raise InvalidArgument(
+                f"no broker has the listener {name!r}; set listener_name or {LISTENER_VARIABLE} to"
+                f" one of: {', '.join(sorted(known))}"
+            )
+
+    async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        await self._serve_stream(_PRODUCE, frames, context)
+
+    async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        await self._serve_stream(_CONSUME, frames, context)
+
+    async def _multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        handlers = {
+            "Produce": self._produce,
+            "Consume": self._consume,
+            "Receive": as_stream(self._pulls.receive),
+            "Settle": as_stream(self._pulls.settle),
+        }
+        call = MultiplexCall(handlers, context, self._broker.clock, self._broker.random)
+        self._multiplex_calls.add(call)
+        try:
+            await call.run(frames)
+        finally:
+            self._multiplex_calls.remove(call)
+
+    def stop(self) -> None:
+        """Let each Multiplex call end with its last stream, because the server is stopping."""
+        for call in self._multiplex_calls:
+            call.stop()
+
+    async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        await self._serve_stream(_REPLICATE, frames, context)
+
+    async def _serve_stream(
+        self, kind: _StreamKind, frames: AsyncIterator[bytes], context: Context
+    ) -> None:
+        """Read a stream's first frame, then serve the stream or relay it to the topic's owner."""
+        self.streams += 1
+        try:
+            request = kind.request(await anext(frames, b""))
+            if not request.HasField("open"):
+                raise InvalidFrame(f"the first frame of a stream must open the {kind.endpoint}")
+            opening, owner = request.open, None
+            async with self._renewals.login(context) as principal:
+                if opening.relay:
+                    owner = await self._broker.owner_address(principal, opening.topic)
+                    opening.relay = False
+                if owner is not None:
+                    first = request.SerializeToString()
+                    await self._broker.while_authenticated(
+                        principal,
+                        self.relay.run(owner, kind.method, first, frames, principal, context),
+                    )
+                else:
+                    if isinstance(context, SubstreamContext):
+                        opening.keep_alive_ms = 0  # the Multiplex call has its own
+                    await kind.stream(self._broker, principal, context).run(opening, frames)
+        except TopicMoved as moved:
+            await self._redirect(kind, moved, context)
+        except Exception as error:
+            if not isinstance(error, MagnetarError):
+                _log.exception("the stream of a %s failed", kind.endpoint)
+            await context.write(kind.reply(error=error_of(error)).SerializeToString())
+        finally:
+            self.streams -= 1
+
+    async def _redirect(self, kind: _StreamKind, moved: TopicMoved, context: Context) -> None:
+        error = error_of(moved)
+        addresses = ClientAddresses.of(self._broker.directory.all(), context)
+        error.owner_address = addresses.outward(moved.owner_address) or ""
+        await context.write(kind.reply(error=error).SerializeToString())
+        # Let the client hang up. If its next write failed, it would drop its last receipts unread.
+        await self._broker.clock.sleep(self._broker.settings.limits.close_grace_s)
+
+    async def _watch_topics(self, frame: bytes, context: Context) -> None:
+        self.streams += 1
+        try:
+            async with self._renewals.login(context) as principal:
+                await TopicWatchStream(self._broker, principal, context).run(frame)
+        except Exception as error:
+            if not isinstance(error, MagnetarError):
+                _log.exception("a stream of watched topics failed")
+            await context.write(pb.WatchTopicsReply(error=error_of(error)).SerializeToString())
+        finally:
+            self.streams -= 1

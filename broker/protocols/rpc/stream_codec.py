@@ -1,0 +1,252 @@
+"""Converts between protobuf frames and the types of `broker.api.requests`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import cast
+
+from google.protobuf.message import DecodeError
+
+from broker.api.request_limits import shortened
+from broker.api.requests import (
+    Aborted,
+    Access,
+    AccessMode,
+    ChecksumMismatch,
+    ConsumerEvent,
+    Delivery,
+    EpochReached,
+    HeldUp,
+    HoldFailedKeys,
+    InitialPosition,
+    Joining,
+    MessagePosition,
+    Notification,
+    OpenConsumer,
+    Receipt,
+    Repositioned,
+    SubscriptionKind,
+    Withdrawn,
+)
+from broker.selector import parse_filter
+from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_error
+from magnetar.wire.frames import Delivered, encode_deliveries
+from magnetar.wire.schemas import schema_of
+from metadata.layouts import Layout
+
+MAX_INDEX_BITMAP_BYTES = 1 << 17
+
+
+def error_of(error: BaseException) -> pb.Error:
+    """Convert an exception to a wire error."""
+    if isinstance(error, ChecksumMismatch):
+        return pb.Error(code=pb.CHECKSUM_MISMATCH, message=str(error))
+    encoded = to_error(error)
+    encoded.message = shortened(encoded.message)
+    return encoded
+
+
+def produce_request(frame: bytes) -> pb.ProduceRequest:
+    """Parse a ProduceRequest. Raises InvalidFrame."""
+    try:
+        return pb.ProduceRequest.FromString(frame)
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid ProduceRequest: {error}") from error
+
+
+def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
+    """Return the access that a producer requests.
+
+    Raises NotSupported for an unknown access mode.
+    """
+    try:
+        mode = AccessMode(opening.access_mode)
+    except ValueError as error:
+        raise NotSupported(
+            f"this broker does not support access mode {opening.access_mode}"
+        ) from error
+    return Access(
+        mode,
+        opening.topic_epoch,
+        waiting,
+        opening.partitions,
+        layout_of(opening.layout) if opening.HasField("layout") else None,
+        opening.keeps_partition,
+        opening.topic_created_ms,
+    )
+
+
+def layout_of(layout: pb.Layout) -> Layout:
+    return Layout(layout.partitions, layout.epoch)
+
+
+def layout_message(layout: Layout | None) -> pb.Layout | None:
+    if layout is None:
+        return None
+    return pb.Layout(epoch=layout.epoch, partitions=layout.partitions, changing=layout.changing)
+
+
+def consume_request(frame: bytes) -> pb.ConsumeRequest:
+    """Parse a ConsumeRequest. Raises InvalidFrame."""
+    try:
+        return pb.ConsumeRequest.FromString(frame)
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid ConsumeRequest: {error}") from error
+
+
+def position_of(position: pb.Position) -> MessagePosition:
+    """Convert a wire position. Raises InvalidFrame if its bitmap is too large for any entry."""
+    indexes = position.batch_indexes
+    if len(indexes) > MAX_INDEX_BITMAP_BYTES:
+        raise InvalidFrame(
+            f"invalid message position: its bitmap of batch indexes has {len(indexes):,} bytes,"
+            f" more than the limit of {MAX_INDEX_BITMAP_BYTES:,}"
+        )
+    return MessagePosition(
+        position.ledger_id,
+        position.entry_id,
+        position.batch_index,
+        int.from_bytes(indexes, "little") if indexes else 0,
+        position.epoch if position.HasField("epoch") else None,
+        abort_epoch=position.abort_epoch,
+    )
+
+
+def dated_position_of(position: pb.Position) -> MessagePosition:
+    """Like `position_of`, but with the append time. The broker reads the entry to check it."""
+    found = position_of(position)
+    time_ms = position.append_time_ms
+    return replace(found, append_time_ms=time_ms) if time_ms else found
+
+
+def positions_of(positions: Sequence[pb.Position]) -> list[MessagePosition]:
+    return [position_of(position) for position in positions]
+
+
+def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
+    """Convert a wire OpenConsumer.
+
+    Raises InvalidFrame for an unknown enum value, or FilterSyntaxError for an invalid filter.
+    """
+    try:
+        kind = SubscriptionKind(request.type)
+        initial = InitialPosition(request.initial_position)
+        hold = HoldFailedKeys(request.hold_failed_keys)
+    except ValueError as error:
+        raise InvalidFrame(
+            f"unknown subscription type, initial position or key setting: {error}"
+        ) from error
+    start = dated_position_of(request.start) if request.HasField("start") else None
+    return OpenConsumer(
+        request.topic,
+        request.subscription,
+        kind,
+        initial,
+        request.durable,
+        request.consumer_name,
+        start,
+        request.start_inclusive,
+        parse_filter(request.tags, request.filter),
+        hold_failed_keys=hold,
+        replicated=request.replicate_subscription,
+        max_deliveries=request.max_deliveries,
+        dead_letter_topic=request.dead_letter_topic,
+        must_exist=request.must_exist,
+        follows_aborts=request.follows_aborts,
+        reports_begun=request.tells_beginnings,
+        return_token=request.return_token,
+        unacknowledged=positions_of(request.in_hand),
+        joining=_joining_of(request),
+        whole_topic=request.whole_topic,
+        subscribed_ms=request.subscribed_ms,
+        layout_epoch=request.layout_epoch,
+        entry_formats=request.entry_formats,
+        read_compacted=request.read_compacted,
+        schema=schema_of(request.schema) if request.HasField("schema") else None,
+    )
+
+
+def _joining_of(request: pb.OpenConsumer) -> Joining:
+    if request.site_changed:
+        return Joining.MOVED
+    # Clients of release 0.2 signal a reconnect only through their return token.
+    return Joining.RECONNECTING if request.reconnecting or request.return_token else Joining.NEW
+
+
+def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
+    """Encode receipts as a ProduceReply."""
+    reply = pb.ProduceReply()
+    add = reply.receipts.add
+    for receipt in receipts:
+        encoded = add(
+            first_sequence_id=receipt.first_sequence_id,
+            count=receipt.count,
+            ledger_id=receipt.ledger_id,
+            entry_id=receipt.entry_id,
+            scheduled=receipt.scheduled,
+        )
+        for first, count, ledger_id, entry_id in receipt.parts:
+            encoded.parts.add(
+                first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id
+            )
+        if receipt.error is not None:
+            encoded.error.CopyFrom(error_of(receipt.error))
+    return reply.SerializeToString()
+
+
+def deliveries_frame(deliveries: Sequence[Delivery]) -> bytes:
+    """Encode deliveries as a ConsumeReply."""
+    return encode_deliveries(cast(Sequence[Delivered], deliveries))
+
+
+def done_frame(request_id: int, error: MagnetarError | None, epoch: int = 0) -> bytes:
+    """Encode the outcome of one consumer request as a ConsumeReply."""
+    done = pb.RequestDone(request_id=request_id)
+    if error is not None:
+        done.error.CopyFrom(error_of(error))
+    return pb.ConsumeReply(done=[done], epoch=epoch).SerializeToString()
+
+
+def event_frame(event: Notification) -> bytes:
+    """Encode a consumer notification as a ConsumeReply."""
+    match event:
+        case HeldUp():
+            return pb.ConsumeReply(held_up=event.reason).SerializeToString()
+        case Withdrawn(through):
+            return pb.ConsumeReply(
+                withdrawn_through=pb.Position(
+                    ledger_id=through.ledger_id,
+                    entry_id=through.entry_id,
+                    batch_index=through.batch_index,
+                )
+            ).SerializeToString()
+        case Repositioned(epoch):
+            return pb.ConsumeReply(epoch=epoch).SerializeToString()
+        case Aborted(epoch, keys):
+            return pb.ConsumeReply(abort_epoch=epoch, aborted_keys=keys).SerializeToString()
+        case EpochReached(epoch):
+            return pb.ConsumeReply(next_layout_epoch=epoch).SerializeToString()
+        case ConsumerEvent.END_OF_TOPIC:
+            return pb.ConsumeReply(end_of_topic=True).SerializeToString()
+        case ConsumerEvent.ACKNOWLEDGE_AT_ONCE:
+            return pb.ConsumeReply(acknowledge_at_once=True).SerializeToString()
+        case ConsumerEvent.BECAME_ACTIVE | ConsumerEvent.STANDS_BY:
+            active = event is ConsumerEvent.BECAME_ACTIVE
+            return pb.ConsumeReply(
+                active_changed=pb.ActiveChanged(active=active)
+            ).SerializeToString()
+
+
+def last_message_frame(request_id: int, last: MessagePosition | None) -> bytes:
+    """Encode the id of the topic's newest message as a ConsumeReply."""
+    found = pb.LastMessageId(request_id=request_id, empty=last is None)
+    if last is not None:
+        found.position.CopyFrom(
+            pb.Position(
+                ledger_id=last.ledger_id, entry_id=last.entry_id, batch_index=last.batch_index
+            )
+        )
+    return pb.ConsumeReply(last_message_id=found).SerializeToString()

@@ -1,0 +1,99 @@
+"""The unary calls of the SDK's transactions."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import grpc
+
+from broker.api.requests import Principal
+from broker.api.transactions import Status, TransactionHandle
+from broker.protocols.rpc.credentials import principal_of
+from broker.protocols.rpc.pull_service import RELAY_SLACK_S, Request, parsed
+from broker.protocols.rpc.relay import Relay
+from broker.protocols.rpc.stream_codec import dated_position_of, error_of
+from broker.protocols.rpc.stream_writer import Context
+from broker.service.broker import Broker
+from magnetar.errors import MagnetarError
+from magnetar.wire import broker_pb2 as pb
+
+_log = logging.getLogger(__name__)
+
+
+class TransactionService:
+    def __init__(self, broker: Broker, relay: Relay) -> None:
+        self._broker = broker
+        self._relay = relay
+
+    def handlers(self) -> dict[str, Any]:
+        methods: dict[str, tuple[Any, Any]] = {
+            "BeginTransaction": (pb.BeginTransactionRequest, self._begin),
+            "AddToTransaction": (pb.AddToTransactionRequest, self._add),
+            "AcknowledgeInTransaction": (pb.AcknowledgeInTransactionRequest, self._acknowledge),
+            "EndTransaction": (pb.EndTransactionRequest, self._end),
+        }
+        return {
+            name: grpc.unary_unary_rpc_method_handler(partial(self._serve, *method))
+            for name, method in methods.items()
+        }
+
+    async def _serve(
+        self,
+        kind: type[Request],
+        handle: Callable[[Principal, Request, Context], Awaitable[bytes]],
+        frame: bytes,
+        context: Context,
+    ) -> bytes:
+        try:
+            request = parsed(kind, frame)
+            return await handle(await principal_of(self._broker.access, context), request, context)
+        except Exception as error:
+            if not isinstance(error, MagnetarError):
+                _log.exception("a request of a transaction failed")
+            return pb.TransactionReply(error=error_of(error)).SerializeToString()
+
+    async def _begin(
+        self, principal: Principal, request: pb.BeginTransactionRequest, _context: Context
+    ) -> bytes:
+        handle = await self._broker.transactions.begin(principal, request.topic, request.timeout_ms)
+        return pb.TransactionReply(
+            namespace=handle.namespace, transaction_id=handle.transaction_id
+        ).SerializeToString()
+
+    async def _add(
+        self, principal: Principal, request: pb.AddToTransactionRequest, _context: Context
+    ) -> bytes:
+        handle = TransactionHandle(request.namespace, request.transaction_id)
+        await self._broker.transactions.add(principal, handle, request.topics)
+        return b""
+
+    async def _acknowledge(
+        self, principal: Principal, request: pb.AcknowledgeInTransactionRequest, context: Context
+    ) -> bytes:
+        if request.relay and (owner := await self._broker.owner_address(principal, request.topic)):
+            request.relay = False
+            frame = request.SerializeToString()
+            return await self._relay.call(
+                owner, "AcknowledgeInTransaction", frame, RELAY_SLACK_S, context
+            )
+        await self._broker.transactions.acknowledge(
+            principal,
+            request.transaction_id,
+            request.topic,
+            request.subscription,
+            [*map(dated_position_of, request.individual)],
+            dated_position_of(request.cumulative) if request.HasField("cumulative") else None,
+            request.consumer_name,
+        )
+        return b""
+
+    async def _end(
+        self, principal: Principal, request: pb.EndTransactionRequest, _context: Context
+    ) -> bytes:
+        handle = TransactionHandle(request.namespace, request.transaction_id)
+        status = Status.COMMITTED if request.commit else Status.ABORTED
+        await self._broker.transactions.end(principal, handle, status)
+        return b""

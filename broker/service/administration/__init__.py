@@ -1,0 +1,35 @@
+"""Administration of topics, subscriptions and the cluster, independent of any protocol.
+
+Any broker accepts any call. A call about a topic runs at the topic's owner: locally, or forwarded
+through `broker.protocols.rpc.administration.peers`.
+
+Modules, in reading order:
+
+- `requests`: limits, times out, authorizes and audits every request
+- `assembly`: creates and connects the objects of this package
+- `interface`: the signatures of the operations on subscriptions and messages
+- `routed`, `routed_subscriptions`, `routed_schedule`: send each call to the topic's owner
+- `routing`: finds the owner of each partition, and retries if the owner changes
+- `local`, `local_subscriptions`, `local_schedule`: run a call on a topic that this broker owns
+- `catalog`: creates and lists topics in the metadata
+- `namespace_deletion`: deletes a namespace with its internal topics
+- `partitioned_operations`: changes all partitions of a topic with a two-phase commit
+- `local_operations`, `operation_values`: each partition's side of that commit, and its messages
+- `subscribing`: keeps a subscription the same on all partitions
+- `resizing`: adds and removes partitions, and deletes those that have drained
+- `patterns`: records subscriptions that select topics by a name pattern
+- `stats`, `merging`: statistics, and their sums over partitions
+- `stored_messages`: reads messages without consuming them
+- `search`: finds messages by key, content or expression
+- `routed_trace`, `local_trace`: report the state of one message
+- `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
+- `cluster_view`: lists all topics with their figures, and the cluster's last hour
+- `inspection`, `local_inspection`: what each broker contributes to those four
+- `failover`, `backlog_comparison`: switch a namespace's producers to another cluster
+- `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
+- `access`: revokes tokens, and lists refused requests
+- `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
+- `listing`: splits topic lists into pages
+- `places`: converts message ids and seek positions
+- `limits`: size limits and timeouts
+"""

@@ -1,0 +1,96 @@
+"""Revokes tokens, and lists the requests that access control has refused on any broker."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import chain
+from typing import Final
+
+from broker.access.refusals import MAX_KEPT
+from broker.service.broker import Broker
+from magnetar.admin.admin import Admin
+from magnetar.admin.values import Refusal, RevokedToken
+from magnetar.errors import InvalidArgument
+from magnetar.identity import TOKEN_ID_CHARACTERS
+from metadata.revoked_tokens import RevokedTokenRepository
+from metadata.store import MetadataStore
+from tenants.administration import change_in_order
+
+MAX_REVOKED: Final = 10_000
+"""The maximum number of revoked tokens. It keeps their record well below ZooKeeper's 1 MB limit."""
+KEPT_AFTER_EXPIRY_MS: Final = 3_600_000
+"""How long a token stays on the revocation list after the token has expired.
+
+Without this margin, a broker with a slow clock would accept the token again.
+"""
+
+
+class AccessAdministration:
+    """Serves the admin calls that revoke tokens and list refused requests."""
+
+    def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
+        self._broker = broker
+        self._store = store
+        self._revoked = RevokedTokenRepository(store)
+        self._peer = peer
+
+    async def revoke_token(self, token_id: str, expires_ms: int = 0) -> None:
+        await self._change(token_id, expires_ms)
+
+    async def restore_token(self, token_id: str) -> None:
+        await self._change(token_id, None)
+
+    async def revoked_tokens(self) -> tuple[RevokedToken, ...]:
+        record, _ = await self._revoked.get()
+        return tuple(RevokedToken(*one) for one in record.tokens.items())
+
+    async def refusals(self, *, only_here: bool = False) -> tuple[Refusal, ...]:
+        """Return the requests that access control recently refused on any broker, newest first.
+
+        Fails if a broker does not respond, because an incomplete list could hide refusals.
+        """
+        me = self._broker.settings.broker_id
+        here = [replace(one, broker_id=me) for one in self._broker.access.refusals.latest()]
+        elsewhere = await asyncio.gather(
+            *(
+                self._peer(str(other.address)).access.refusals()
+                for other in self._broker.directory.all()
+                if other.broker_id != me and not only_here
+            )
+        )
+        return tuple(sorted(chain(here, *elsewhere), key=lambda one: -one.last_time_ms)[:MAX_KEPT])
+
+    async def _change(self, token_id: str, expires_ms: int | None) -> None:
+        token_id = token_id.strip().lower()
+        if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_CHARACTERS}}}", token_id):
+            raise InvalidArgument(
+                f"invalid token id: expected {TOKEN_ID_CHARACTERS} hexadecimal digits; find the id"
+                " with `magnetar token show` or in the audit log"
+            )
+        oldest_ms = self._broker.clock.wall_ms() - KEPT_AFTER_EXPIRY_MS
+        if expires_ms and expires_ms <= oldest_ms:  # also catches a time in seconds
+            raise InvalidArgument(
+                f"cannot revoke an expired token: its expiry time is {expires_ms} ms since 1970"
+            )
+
+        async def attempt() -> None:
+            record, version = await self._revoked.get()
+            tokens = {
+                one: ends_ms
+                for one, ends_ms in record.tokens.items()
+                if one != token_id and (not ends_ms or ends_ms > oldest_ms)
+            }
+            if expires_ms is not None:
+                tokens[token_id] = expires_ms
+            if len(tokens) > MAX_REVOKED:
+                raise InvalidArgument(
+                    f"limit of revoked tokens reached ({MAX_REVOKED:,}); replace the key that"
+                    " signed the revoked tokens, then remove those tokens from the revocation list"
+                    " with `magnetar admin access restore`"
+                )
+            await self._revoked.put(replace(record, tokens=tokens), version)
+
+        await change_in_order(self._store, attempt, "the revoked tokens")

@@ -1,0 +1,148 @@
+"""Creates the objects that serve a broker's admin API. The gRPC and REST handlers share them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple
+
+from broker.access.context import acting_as, require_principal
+from broker.access.rules import (
+    ISOLATION_POLICIES,
+    LIMIT_POLICIES,
+    RATE_POLICIES,
+    SET_ISOLATION,
+    SET_LIMITS,
+    SET_RATES,
+    Resource,
+)
+from broker.api.requests import SYSTEM
+from broker.peers.links import PeerLinks
+from broker.peers.sharing import Sharing
+from broker.schemas.confluent.subjects import SubjectContext
+from broker.service.administration.access import AccessAdministration
+from broker.service.administration.catalog import AdministeredCatalog
+from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.diagnosis import Diagnosis
+from broker.service.administration.exchanges import ExchangeAdministration
+from broker.service.administration.failover import Failover
+from broker.service.administration.half_messages import RoutedHalfMessages
+from broker.service.administration.local import LocalAdministration
+from broker.service.administration.namespace_deletion import NamespaceDeletion
+from broker.service.administration.operation_values import PeerAdministration
+from broker.service.administration.outdated_configs import OutdatedConfigs
+from broker.service.administration.partitioned_operations import PartitionedOperations
+from broker.service.administration.patterns import Patterns
+from broker.service.administration.requests import Administration, AdministrationApi
+from broker.service.administration.resizing import Resizing
+from broker.service.administration.routed import RoutedAdministration
+from broker.service.administration.routed_trace import RoutedTrace
+from broker.service.administration.routing import Routing
+from broker.service.administration.search.topic_search import TopicSearch
+from broker.service.administration.subscribing import Subscribing
+from broker.service.administration.unclaimed import UnclaimedAdministration
+from broker.service.broker import Broker
+from magnetar.errors import NotSupported
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.tls import TlsSettings
+from metadata.levels import TIMED_COMPACTION
+from metadata.store import MetadataStore
+from tenants.administration import TenantAdministration
+from tenants.clusters import ClusterAdministration
+from tenants.members import ClusterMembers
+from tenants.permissions import PermissionAdministration
+from tenants.policies import TopicPolicies
+from tenants.policy_view import PolicyView
+
+
+class AssembledAdministration(NamedTuple):
+    administration: Administration
+    resume_deletion: Callable[[str], Awaitable[None]]
+    """A function that finishes the interrupted deletion of a partitioned topic.
+
+    It acts with the broker's own permissions, so pass it only to `Broker.start`, never to a
+    protocol handler.
+    """
+
+
+def administration_of(
+    broker: Broker,
+    store: MetadataStore,
+    clock: Clock,
+    peer: Callable[[str], PeerAdministration],
+    defaults: TopicPolicies | None = None,
+    links: PeerLinks | None = None,
+) -> AssembledAdministration:
+    """Create the objects that serve a broker's admin API, and start their background task.
+
+    `peer` is a function that takes another broker's address and returns an admin client for that
+    broker. `defaults` holds the fallback values for unset policies. `links` holds the connections
+    to other clusters.
+    """
+    here = LocalAdministration(broker, store, clock)
+    catalog = AdministeredCatalog(store, broker.catalog, broker.internal_topics, broker.directory)
+    routing = Routing(broker, here, peer, clock, catalog.partitions_of)
+    operations = PartitionedOperations(broker, store, routing)
+    subscribing = Subscribing(operations, broker.topic_subscriptions)
+    resizing = Resizing(broker, store, routing, operations, subscribing)
+    topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing)
+    broker.topic_subscriptions.subscribe = subscribing.join
+    broker.spawn(operations.resume_forever(), "unfinished operations")
+
+    async def resume_deletion(topic: str) -> None:
+        with acting_as(SYSTEM):
+            await topics.topics.finish_deletion(topic)
+
+    async def permit_policies(names: Iterable[str]) -> None:
+        principal = require_principal()
+        if RATE_POLICIES.intersection(names):
+            await broker.permit(principal, SET_RATES, Resource())
+        if ISOLATION_POLICIES.intersection(names):
+            await broker.permit(principal, SET_ISOLATION, Resource())
+        if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
+            await broker.permit(principal, SET_LIMITS, Resource())
+        if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
+            raise NotSupported(
+                "cannot set a minimum compaction lag during an upgrade, because older brokers would"
+                " ignore it; try again ten minutes after all brokers were upgraded"
+            )
+
+    tenants = TenantAdministration(
+        store,
+        defaults=defaults,
+        permit=permit_policies,
+        check_topic=broker.internal_topics.check_policies,
+        clock=clock,
+    )
+    links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
+    sharing = Sharing(store, broker.peers, links.transport, clock)
+    search = TopicSearch(routing, catalog, broker.access, clock)
+    cluster = ClusterView(broker, store, routing)
+    api = AdministrationApi(
+        topics,
+        here,
+        tenants,
+        NamespaceDeletion(broker, tenants, topics.topics),
+        PermissionAdministration(store),
+        AccessAdministration(broker, store, peer),
+        PolicyView(store, defaults=defaults),
+        ClusterMembers(store),
+        ClusterAdministration(store),
+        sharing,
+        Failover(broker, tenants, topics.topics, sharing, links.transport),
+        UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
+        broker.balancer,
+        subscribing,
+        Patterns(store, broker.topic_subscriptions, clock),
+        search,
+        RoutedTrace(routing, catalog, search, clock),
+        cluster,
+        Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store)),
+        broker.schemas,
+        SubjectContext(store, broker.schemas, broker.access, clock),
+        broker.offset_mirror,
+        broker.transaction_router,
+        ExchangeAdministration(broker.exchanges, catalog),
+        RoutedHalfMessages(routing),
+        clock,
+    )
+    return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -1,0 +1,96 @@
+"""Combines the reports of all brokers with the metadata, for the console and for diagnoses."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from broker.service.administration.routing import Owner, Routing, Silent
+from broker.service.broker import Broker
+from broker.service.doctor.server_rules import Servers
+from broker.service.monitoring.history import KEPT_MS, BrokerSample, sum_of_brokers
+from broker.service.monitoring.usage import TopicUsage, whole_topics
+from ledger.repair.roster import Roster
+from magnetar.errors import LedgerNotFound
+from magnetar.ids import LedgerId
+from metadata.bookies import BookieRepository
+from metadata.ledgers import LedgerMetadata, LedgerRepository
+from metadata.store import MetadataStore
+from metadata.unclaimed_ledgers import UnclaimedLedgers
+
+SAMPLING_MS: Final = 1_000
+"""How long after its time a sample may still be missing at some broker."""
+
+
+class ClusterUsage(NamedTuple):
+    topics: list[TopicUsage]
+    silent_brokers: tuple[str, ...]
+    """The brokers that sent no report. Their share of the topics is missing."""
+    complete: bool
+
+
+class ClusterHistory(NamedTuple):
+    samples: list[BrokerSample]
+    latest: dict[str, BrokerSample]
+    """The newest sample of each broker."""
+    silent: Silent
+
+
+class ClusterView:
+    def __init__(self, broker: Broker, store: MetadataStore, routing: Routing) -> None:
+        self._broker = broker
+        self._routing = routing
+        self._bookies = BookieRepository(store)
+        self._ledgers = LedgerRepository(store)
+        self._unclaimed = UnclaimedLedgers(store)
+        self._histories: dict[str, dict[int, BrokerSample]] = {}
+        """The samples fetched so far, by broker and time. They outlive the broker's process."""
+
+    async def usage(self, prefix: str = "") -> ClusterUsage:
+        """List the topics below `prefix` that the caller may see, without loading any."""
+        reports, silent = await self._routing.at_every_broker(
+            lambda broker, _name: broker.inspection.usage(prefix)
+        )
+        topics = whole_topics(row for report in reports for row in report.topics)
+        return ClusterUsage(topics, silent.brokers, all(one.complete for one in reports))
+
+    async def history(self) -> ClusterHistory:
+        """Return the last hour of the whole cluster."""
+
+        async def fetch(broker: Owner, name: str) -> str:
+            fetched = await broker.inspection.history(max(self._histories.get(name, ()), default=0))
+            self._histories.setdefault(name, {}).update((one.time_ms, one) for one in fetched)
+            return name
+
+        now_ms = self._broker.clock.wall_ms()
+        _, silent = await self._routing.at_every_broker(fetch)
+        self._histories = {
+            name: kept
+            for name, samples in self._histories.items()
+            if (kept := {at: one for at, one in samples.items() if abs(now_ms - at) <= KEPT_MS})
+        }
+        samples = sum_of_brokers(one.values() for one in self._histories.values())
+        return ClusterHistory(
+            [one for one in samples if one.time_ms <= now_ms - SAMPLING_MS],
+            {name: one[max(one)] for name, one in self._histories.items()},
+            silent,
+        )
+
+    async def servers(self, census_wait_s: float) -> Servers:
+        """Read the state of the servers. Raises MetadataError."""
+        running = {one.bookie_id: one for one in await self._bookies.list()}
+        roster = Roster(running, leaving=frozenset(await self._bookies.leaving()))
+        return Servers(
+            self._broker.directory.all(),
+            sorted({*running, *await self._bookies.known()}),
+            roster,
+            await self._broker.ledger_census.counts(roster, census_wait_s),
+            len(await self._unclaimed.list()),
+            (await self._broker.resolver.of_cluster()).ack_quorum,
+        )
+
+    async def ledger(self, ledger_id: int) -> LedgerMetadata | None:
+        """Return a ledger's record. The caller must know that the principal may see its topic."""
+        try:
+            return (await self._ledgers.get(LedgerId(ledger_id)))[0]
+        except LedgerNotFound:
+            return None

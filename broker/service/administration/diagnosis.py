@@ -1,0 +1,190 @@
+"""Collects the state of the cluster, and applies the rules of `broker.service.doctor` to it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from broker.access.context import require_principal
+from broker.access.rules import STATS, Resource
+from broker.service.administration.cluster_view import ClusterUsage, ClusterView
+from broker.service.administration.local_inspection import MAX_SUSPECTS
+from broker.service.administration.merging import sum_of_topics
+from broker.service.administration.outdated_configs import OutdatedConfigs
+from broker.service.administration.routed import RoutedTopics
+from broker.service.administration.routing import Routing, Silent
+from broker.service.broker import Broker
+from broker.service.doctor import server_rules, topic_rules
+from broker.service.doctor.findings import LAGGING_S, NOTE, counted, short_name, worst_first
+from broker.service.doctor.server_rules import Servers, not_checked
+from broker.service.monitoring.usage import base_name
+from broker.topic.replication.replicator import connecting_to
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.topic_values import TopicStats
+from magnetar.errors import InvalidArgument, MagnetarError, MetadataError, TopicNotFound
+from magnetar.topic import TopicName
+from metadata.replication_lag import PeerLag, by_peer
+
+METADATA_TIMEOUT_S: Final = 2.0
+CENSUS_WAIT_S: Final = 3.0
+TOPIC_TIMEOUT_S: Final = 3.0
+"""How long a named topic may take to load. The command line gives up on a call after 10 s."""
+MAX_FINDINGS: Final = 200
+
+
+class Diagnosis:
+    """Finds problems, with the permissions of the current task's principal."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        routing: Routing,
+        topics: RoutedTopics,
+        cluster: ClusterView,
+        outdated: OutdatedConfigs,
+    ) -> None:
+        self._broker = broker
+        self._routing = routing
+        self._topics = topics
+        self._cluster = cluster
+        self._outdated = outdated
+
+    async def findings(
+        self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
+    ) -> list[Finding]:
+        """Return the findings for one topic, or for all that the caller may see, worst first.
+
+        A caller that lists all topics anyway passes `with_gaps=False`, and adds `gaps_in` itself.
+        """
+        if topic:
+            await self._broker.permit(require_principal(), STATS, Resource.named(topic=topic))
+        try:
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
+                await self._cluster.servers(0)
+        except (TimeoutError, MetadataError) as error:
+            reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
+            return [server_rules.metadata_unavailable(f"the metadata store is down: {reason}")]
+        base = topic and TopicName.parse(topic).base.full
+        servers, (reports, silent), of_named, gaps, outdated = await asyncio.gather(
+            self._cluster.servers(census_wait_s),
+            self._routing.at_every_broker(lambda broker, _: broker.inspection.symptoms(base)),
+            self._of_named(topic),
+            self._gaps(with_gaps and not topic),
+            self._outdated_configs(topic, with_gaps),
+        )
+        found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated]
+        found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
+        if not topic:
+            suspects = _whole_topics(one for report in reports for one in report.topics)
+            is_partial = bool(silent.brokers) or any(
+                len(one.topics) >= MAX_SUSPECTS for one in reports
+            )
+            found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
+        found = worst_first(found)
+        omitted = sum(one.omitted_topics for one in reports)
+        if len(found) > MAX_FINDINGS or omitted:
+            what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"
+            found[MAX_FINDINGS:] = [
+                not_checked(what, "there are too many findings", remedy="name a topic")
+            ]
+        return found
+
+    def of_topics(self, topics: list[TopicStats]) -> list[Finding]:
+        """Return the findings that follow from these statistics alone, worst first."""
+        return worst_first(self._of_topics(topics))
+
+    def _of_servers(self, servers: Servers, silent: Silent) -> Iterator[Finding]:
+        departures, now_ms = self._broker.departures.all(), self._broker.clock.wall_ms()
+        yield from server_rules.of_servers(servers)
+        yield from server_rules.of_brokers(
+            servers.brokers, silent.brokers, silent.outdated, departures, now_ms
+        )
+        if servers.ledgers is None:
+            yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
+
+    async def _gaps(self, is_wanted: bool) -> list[Finding]:
+        return gaps_in(await self._cluster.usage()) if is_wanted else []
+
+    async def _outdated_configs(self, topic: str, of_all: bool) -> list[Finding]:
+        found: list[Finding] = []
+        try:
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+                if not topic and of_all:
+                    await self._outdated.add_all(found)
+                elif topic and (one := await self._outdated.of_topic(TopicName.parse(topic).base)):
+                    found.append(one)
+        except (TimeoutError, MagnetarError) as error:
+            # The policies that were read are cached, so the next diagnosis gets further.
+            found.append(not_checked("some topics' configs", str(error) or "timeout", NOTE))
+        return found
+
+    async def _of_named(self, topic: str) -> list[Finding]:
+        if not topic:
+            return []
+        try:
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+                stats = await self._topics.stats(topic)
+        except (TopicNotFound, InvalidArgument):
+            raise
+        except (TimeoutError, MagnetarError) as error:
+            reason = str(error) or f"no response within {TOPIC_TIMEOUT_S:g} s"
+            return [topic_rules.unavailable(TopicName.parse(topic).full, reason)]
+        found = [*self._of_topics([stats])]
+        try:
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+                return [*found, *topic_rules.of_space(await self._topics.why_space(topic))]
+        except (TimeoutError, MagnetarError) as error:
+            return [*found, not_checked("the topic's ledgers", str(error) or "timeout", NOTE)]
+
+    def _of_topics(self, topics: list[TopicStats], is_partial: bool = False) -> Iterator[Finding]:
+        now_ms = self._broker.clock.wall_ms()
+        for stats in topics:
+            yield from topic_rules.of_topic(stats, now_ms, is_partial and bool(stats.partitions))
+        lags = {stats.topic: _lags_of(stats) for stats in topics}
+        for lag in by_peer([one for some in lags.values() for one in some]):
+            worst = (
+                name
+                for name, some in lags.items()
+                if any((one.peer, one.waiting) == (lag.peer, lag.waiting) for one in some)
+            )
+            yield from server_rules.of_peer(lag, next(worst))
+
+
+def gaps_in(usage: ClusterUsage) -> list[Finding]:
+    """Return a note if some topics are neither loaded nor summed up in their records."""
+    if not usage.complete:
+        return [not_checked("some unloaded topics", "the brokers are still listing them", NOTE)]
+    unknown = sorted(one.name for one in usage.topics if not one.known)
+    if usage.silent_brokers or not unknown:
+        return []
+    return [topic_rules.without_figures(unknown[0], len(unknown))]
+
+
+def _whole_topics(parts: Iterable[TopicStats]) -> list[TopicStats]:
+    by_name: dict[str, dict[str, TopicStats]] = {}
+    for one in parts:
+        known = by_name.setdefault(base_name(one.topic), {})
+        if one.owner or one.topic not in known:
+            known[one.topic] = one
+    topics = [
+        known.get(name) or sum_of_topics(name, [*known.values()]) for name, known in by_name.items()
+    ]
+    return sorted(topics, key=lambda one: -sum(each.backlog_messages for each in one.subscriptions))
+
+
+def _lags_of(stats: TopicStats) -> list[PeerLag]:
+    lags = []
+    for one in stats.replication:
+        is_new = one.waiting == connecting_to(one.cluster) and one.backlog_seconds < LAGGING_S
+        lags.append(
+            PeerLag(
+                one.cluster,
+                one.backlog_messages,
+                one.backlog_bytes,
+                one.pending_acknowledgements,
+                round(one.backlog_seconds),
+                f"{short_name(stats.topic)}: {one.waiting}" if one.waiting and not is_new else "",
+            )
+        )
+    return lags

@@ -1,0 +1,243 @@
+"""Exchanges and queues in the types of the admin API, on behalf of the current principal.
+
+Unlike AMQP, it refuses unknown arguments and the removal of what does not exist, which are typos.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+from heapq import nsmallest
+from typing import Any, Final, TypeVar
+
+from broker.access.context import require_principal
+from broker.access.rules import Resource
+from broker.features.queues.requests import ExchangeRequests, publish_resource, queue_resource
+from broker.features.queues.routing.message import MAX_TTL_MS, Message, properties_of
+from broker.features.queues.routing.names import exchange_topic, named_topic, queue_topic
+from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Binding, Exchange, Queue
+from broker.service.administration.catalog import AdministeredCatalog
+from broker.service.administration.listing import split_namespace
+from magnetar.abridge import quoted
+from magnetar.admin.exchange_values import (
+    EXCHANGE_ARGUMENTS,
+    QUEUE_ARGUMENTS,
+    BindingInfo,
+    ExchangeInfo,
+    QueueInfo,
+    QueueStats,
+)
+from magnetar.argument_range import check_range
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
+
+PAGE_ITEMS: Final = 500
+
+Item = TypeVar("Item")
+
+
+def routing_resource(
+    namespace: str, exchange: str | None, queue: str | None, routing_key: str | None = None
+) -> Resource:
+    """Return what stands for a queue or an exchange in grants. A publish has a `routing_key`."""
+    split_namespace(namespace)
+    for name in (exchange, queue, routing_key):
+        short_string(name or "")
+    if queue is not None:
+        return queue_resource(namespace, queue) if queue else Resource.named(namespace=namespace)
+    if routing_key is not None and not exchange:
+        return publish_resource(namespace, routing_key)
+    return Resource.of(exchange_topic(namespace, exchange or ""))
+
+
+class ExchangeAdministration:
+    """The lists return one page, and the `page` for the next call, which is empty at the end."""
+
+    def __init__(self, requests: ExchangeRequests, catalog: AdministeredCatalog) -> None:
+        self._requests = requests
+        self._catalog = catalog
+
+    async def _topology(self, namespace: str) -> Topology:
+        return await self._requests.topology(require_principal(), namespace)
+
+    async def _stored(self, namespace: str) -> Topology:
+        """Return the topology to a request that is authorized for one exchange or queue."""
+        return await self._requests.stored_topology(require_principal(), namespace)
+
+    async def exchanges(self, namespace: str, page: str = "") -> tuple[list[ExchangeInfo], str]:
+        topology = await self._topology(namespace)
+        found, following = _page(topology.exchanges.values(), lambda one: [one.name], page)
+        return [*map(_exchange_info, found)], following
+
+    async def queues(self, namespace: str, page: str = "") -> tuple[list[QueueInfo], str]:
+        topology = await self._topology(namespace)
+        active = filter(None, map(topology.active, topology.queues))
+        found, following = _page(active, lambda one: [one.name], page)
+        return [_queue_info(namespace, one) for one in found], following
+
+    async def bindings(self, namespace: str, page: str = "") -> tuple[list[BindingInfo], str]:
+        found, following = _page((await self._topology(namespace)).bindings(), _binding_key, page)
+        return [*map(_binding_info, found)], following
+
+    async def exchange(self, namespace: str, name: str) -> ExchangeInfo:
+        return _exchange_info((await self._stored(namespace)).exchange(name))
+
+    async def create_exchange(
+        self, namespace: str, info: ExchangeInfo, *, dry_run: bool = False
+    ) -> None:
+        arguments = _known(info.arguments, EXCHANGE_ARGUMENTS)
+        wanted = Exchange(
+            info.name, info.type, info.durable, info.auto_delete, info.internal, arguments
+        )
+        await self._requests.check_exchange(require_principal(), namespace, wanted)
+        if found := (await self._stored(namespace)).exchanges.get(info.name):
+            found.check_same(wanted)
+        if not dry_run:
+            await self._requests.declare_exchange(require_principal(), namespace, wanted)
+
+    async def delete_exchange(self, namespace: str, name: str, *, if_unused: bool) -> None:
+        await self.exchange(namespace, name)
+        principal = require_principal()
+        await self._requests.delete_exchange(principal, namespace, name, if_unused=if_unused)
+
+    async def bind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
+        await self._stored(namespace)
+        call = self._requests.check_binding if dry_run else self._requests.bind
+        await call(require_principal(), namespace, _binding(info))
+
+    async def unbind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
+        principal, binding = require_principal(), _binding(info)
+        await self._requests.check_binding(principal, namespace, binding, remove=True)
+        if binding not in (await self._stored(namespace)).bindings_from(info.exchange):
+            raise ResourceNotFound(
+                f"no binding from {quoted(info.exchange)} to {quoted(info.destination)} with the"
+                f" key {quoted(info.routing_key)} and these arguments; list the bindings"
+            )
+        if not dry_run:
+            await self._requests.bind(principal, namespace, binding, remove=True)
+
+    async def route(self, namespace: str, exchange: str, key: str, headers: Table) -> list[str]:
+        """Return the queues that a message would reach, after its delay if it has one."""
+        short_string(key)
+        message = Message(exchange, key, properties_of(headers), b"")
+        topology = await self._topology(namespace)
+        topology.exchange(exchange)
+        return sorted(one.name for one in topology.route(exchange, message, is_due=True))
+
+    async def publish(
+        self,
+        namespace: str,
+        exchange: str,
+        key: str,
+        payload: bytes,
+        headers: Table,
+        priority: int,
+        ttl_ms: int,
+    ) -> list[str]:
+        """Return the queues that have stored the message."""
+        check_range("priority", priority, 0, 255)
+        check_range("the time to live", ttl_ms, 0, MAX_TTL_MS)
+        message = Message(exchange, key, properties_of(headers, priority, ttl_ms), payload)
+        queues = await self._requests.publish(require_principal(), namespace, message)
+        return sorted(one.name for one in queues)
+
+    async def queue(self, namespace: str, name: str) -> QueueStats:
+        queue = (await self._stored(namespace)).queue(name)
+        counts = await self._requests.inspect(require_principal(), namespace, queue)
+        return QueueStats(_queue_info(namespace, queue), *counts)
+
+    async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
+        arguments = _known(info.arguments, QUEUE_ARGUMENTS)
+        wanted = Queue(info.name, info.durable, info.auto_delete, arguments)
+        found = (await self._stored(namespace)).active(info.name)
+        await self._requests.check_queue(require_principal(), namespace, wanted)
+        if found is not None:
+            found.check_same(wanted)
+        elif not wanted.is_temporary and await self._is_partitioned(namespace, info.name):
+            raise ResourceExists(
+                f"{quoted(info.name)} is a partitioned topic, which cannot be a queue; use another"
+                " name"
+            )
+        if not dry_run:
+            await self._requests.declare_queue(require_principal(), namespace, wanted)
+
+    async def _is_partitioned(self, namespace: str, queue: str) -> bool:
+        try:
+            return await self._catalog.partitions_of(named_topic(namespace, queue)) > 0
+        except TopicNotFound:
+            return False
+
+    async def purge(self, namespace: str, name: str) -> int:
+        (await self._stored(namespace)).queue(name)
+        return await self._requests.purge(require_principal(), namespace, name)
+
+    async def delete_queue(
+        self, namespace: str, name: str, *, if_unused: bool, if_empty: bool
+    ) -> int:
+        (await self._stored(namespace)).queue(name)
+        return await self._requests.delete_queue(
+            require_principal(), namespace, name, if_unused=if_unused, if_empty=if_empty
+        )
+
+
+def _page(
+    items: Iterable[Item], key: Callable[[Item], list[str]], page: str
+) -> tuple[list[Item], str]:
+    last = page.split(".") if page else []
+    try:
+        last = [bytes.fromhex(one).decode() for one in last]
+    except ValueError:
+        raise InvalidArgument(f"invalid page {quoted(page)}; use that of the last reply") from None
+    found = nsmallest(PAGE_ITEMS + 1, (one for one in items if key(one) > last), key)
+    if len(found) <= PAGE_ITEMS:
+        return found, ""
+    return found[:-1], ".".join(one.encode().hex() for one in key(found[-2]))
+
+
+def _binding_key(one: Binding) -> list[str]:
+    digest = sha256(one.arguments).hexdigest()[:16] if one.arguments else ""
+    return [one.source, one.destination, one.routing_key, "x" * one.to_exchange, digest]
+
+
+def _known(arguments: Table, names: Iterable[str]) -> bytes:
+    if unknown := sorted({*arguments}.difference(names)):
+        raise InvalidArgument(f"unknown argument {quoted(unknown[0])}; use {', '.join(names)}")
+    return encode_table(arguments)
+
+
+def _plain(value: Any) -> Any:
+    """Convert the values of a table that JSON lacks to text."""
+    match value:
+        case dict():
+            return {name: _plain(one) for name, one in value.items()}
+        case list():
+            return [*map(_plain, value)]
+        case bytes():
+            return value.decode(errors="backslashreplace")
+        case float() if math.isfinite(value):
+            return value
+        case None | int() | str():
+            return value
+    return str(value)
+
+
+def _exchange_info(one: Exchange) -> ExchangeInfo:
+    arguments = _plain(decode_table(one.arguments))
+    return ExchangeInfo(one.name, one.type, one.durable, one.auto_delete, one.internal, arguments)
+
+
+def _queue_info(namespace: str, one: Queue) -> QueueInfo:
+    arguments, topic = _plain(decode_table(one.arguments)), queue_topic(namespace, one).full
+    return QueueInfo(one.name, one.durable, one.auto_delete, arguments, bool(one.holder), topic)
+
+
+def _binding_info(one: Binding) -> BindingInfo:
+    arguments = _plain(decode_table(one.arguments))
+    return BindingInfo(one.source, one.destination, one.routing_key, arguments, one.to_exchange)
+
+
+def _binding(info: BindingInfo) -> Binding:
+    arguments = encode_table(info.arguments)
+    return Binding(info.exchange, info.destination, info.routing_key, arguments, info.to_exchange)

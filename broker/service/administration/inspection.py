@@ -1,0 +1,59 @@
+"""The read-only calls between brokers that serve searches, traces, diagnoses and the console."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol
+
+from broker.service.administration.search.values import (
+    PartitionMatches,
+    SearchPosition,
+    SearchQuery,
+)
+from broker.service.monitoring.history import BrokerSample
+from broker.service.monitoring.usage import TopicUsage
+from magnetar.admin.inspection_values import MessageTrace
+from magnetar.admin.topic_values import TopicStats
+from magnetar.admin.values import Refusal
+from magnetar.message_id import MessageId
+from magnetar.scheduled_id import ScheduledId
+
+
+class UsageReport(NamedTuple):
+    topics: list[TopicUsage]
+    complete: bool
+    """False while the broker is still reading the records of its share of the topics."""
+
+
+@dataclass(frozen=True, slots=True)
+class Symptoms:
+    """The topics and partitions that may have a problem, worst first, and recent refusals."""
+
+    topics: tuple[TopicStats, ...] = ()
+    omitted_topics: int = 0
+    """The number of further topics that are blocked, or have a backlog and no consumer."""
+    refusals: tuple[Refusal, ...] = ()
+
+
+class Inspection(Protocol):
+    """What one broker can tell. A list holds only the topics whose stats the caller may see."""
+
+    async def search(
+        self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
+    ) -> PartitionMatches:
+        """Do one step of a search at a partition's owner. With `max_messages` of 0, only count."""
+
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+        """Trace a message at its partition's owner."""
+
+    async def usage(self, prefix: str) -> UsageReport:
+        """List the loaded topics and the broker's share of all topics, without loading any.
+
+        `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`.
+        """
+
+    async def symptoms(self, topic: str) -> Symptoms:
+        """List the symptoms, without loading any topic. For one `topic`, list only its refusals."""
+
+    async def history(self, since_ms: int) -> list[BrokerSample]:
+        """Return the broker's samples after a time."""

@@ -1,0 +1,149 @@
+"""Administration of the topics that this broker owns. Unowned topics are loaded on demand."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.half_messages import LocalHalfMessages
+from broker.service.administration.listing import page_of
+from broker.service.administration.local_inspection import LocalInspection
+from broker.service.administration.local_operations import LocalOperations
+from broker.service.administration.local_schedule import LocalSchedule
+from broker.service.administration.local_subscriptions import LocalSubscriptions
+from broker.service.administration.places import id_of, position_of
+from broker.service.administration.stats import space_value, topic_stats
+from broker.service.administration.stored_messages import message_at
+from broker.service.broker import Broker
+from broker.topic.retention.space_report import space_report
+from magnetar.admin.topic_values import (
+    SpaceReport,
+    StoredMessage,
+    TopicPage,
+    TopicStats,
+    TopicSummary,
+)
+from magnetar.errors import LedgerError, NotSupported, OperationTimeout, ResourceInUse, StorageError
+from magnetar.message_id import MessageId
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from metadata.store import MetadataStore
+
+FIRST_BYTES: Final = 1
+"""The byte limit to use for reading exactly one entry. A read always returns at least one entry."""
+
+
+class LocalAdministration:
+    """Implements `OwnerAdministration` for the topics of this broker.
+
+    Every call takes the full name of one topic or partition. If another broker owns that topic or
+    partition, the call raises NotOwner and changes nothing.
+    """
+
+    def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
+        self.topics = LocalTopics(broker, clock)
+        self.subscriptions = LocalSubscriptions(broker, clock)
+        self.messages = LocalMessages(broker)
+        self.schedule = LocalSchedule(broker)
+        self.half_messages = LocalHalfMessages(broker)
+        self.operations = LocalOperations(broker, store, clock)
+        self.inspection = LocalInspection(broker, store, clock)
+
+
+class LocalTopics:
+    """Operations on a whole topic or partition that this broker owns."""
+
+    def __init__(self, broker: Broker, clock: Clock) -> None:
+        self._broker = broker
+        self._clock = clock
+
+    async def stats(self, topic: str) -> TopicStats:
+        found = await self._broker.existing_topic(topic)
+        return await topic_stats(found, self._broker.settings.broker_id, self._clock.monotonic_s())
+
+    async def terminate(self, topic: str) -> tuple[MessageId, ...]:
+        last = await self._broker.lifecycle.terminate(topic)
+        return () if last is None else (id_of(last, TopicName.parse(topic)),)
+
+    async def truncate(self, topic: str) -> int:
+        return await self._broker.lifecycle.truncate(topic)
+
+    async def compact(self, topic: str) -> None:
+        await (await self._broker.existing_topic(topic)).compactor.request()
+
+    async def unload(self, topic: str) -> None:
+        found = await self._broker.existing_topic(topic)
+        if found.memory is not None:
+            raise NotSupported(
+                f"cannot unload {topic}: it is only in memory, so its messages would be lost"
+            )
+        await self._broker.unload(found)
+
+    async def delete(self, topic: str, force: bool = False) -> None:
+        if TopicName.parse(topic).base.local in TRANSACTION_TOPICS:
+            await self._refuse_unfinished_transactions(topic)
+        await self._broker.lifecycle.delete(topic, force=force)
+
+    async def _refuse_unfinished_transactions(self, topic: str) -> None:
+        """Keep a coordinator that can be loaded, since its participants may be in any namespace."""
+        with suppress(LedgerError, StorageError, OperationTimeout):
+            if (await self._broker.existing_topic(topic)).state.transactions.unfinished:
+                raise ResourceInUse(
+                    f"cannot delete {topic}: it coordinates unfinished transactions; commit or"
+                    " abort them, or wait for their timeout"
+                )
+
+    async def list(
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
+    ) -> TopicPage:
+        names = [
+            x.name for x in self._broker.registry.all() if x.memory is not None and not x.closing
+        ]
+        internal = await self._broker.internal_topics.among(names)
+        return page_of(
+            [
+                TopicSummary(name, internal=name in internal)
+                for name in names
+                if include_internal or name not in internal
+            ],
+            namespace,
+            pattern,
+            page_size,
+            page,
+        )
+
+    async def why_space(self, topic: str) -> SpaceReport:
+        return space_value(await space_report(await self._broker.existing_topic(topic)))
+
+
+class LocalMessages:
+    """Looks up messages in a topic or partition that this broker owns."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+
+    async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
+        position = position_of(message_id, TopicName.parse(topic))
+        message = await message_at(await self._broker.existing_topic(topic), position)
+        return await PayloadDecoder(self._broker.schemas, TopicName.parse(topic)).with_json(message)
+
+    async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
+        log = (await self._broker.existing_topic(topic)).log
+        read = await log.read(await log.before_time(from_ms), 1, FIRST_BYTES)
+        return tuple(
+            MessageId(TopicName.parse(topic).partition, one.ledger_id, one.entry_id, 0)
+            for one in read[:1]
+        )
+
+    async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
+        found = await self._broker.existing_topic(topic)
+        last = await found.log.last_message()
+        return () if last is None else (id_of(last, TopicName.parse(topic)),)

@@ -1,0 +1,200 @@
+"""Implements `Inspection` for this broker."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import replace
+from typing import Final, Protocol, TypeVar
+
+from broker.access.context import require_principal
+from broker.access.control import AccessControl
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
+from broker.cluster.ownership.topic_registry import LoadFailure
+from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.inspection import Symptoms, UsageReport
+from broker.service.administration.limits import PAGE_ITEMS_MAX
+from broker.service.administration.local_trace import LocalTrace
+from broker.service.administration.search.pace import SearchPace
+from broker.service.administration.search.partition_scan import PartitionScan
+from broker.service.administration.search.values import (
+    PartitionMatches,
+    SearchPosition,
+    SearchQuery,
+)
+from broker.service.administration.stats import topic_stats, unloaded_stats
+from broker.service.broker import Broker
+from broker.service.doctor.hold_rules import KINDS, is_lagging
+from broker.service.doctor.topic_rules import UNLOADABLE
+from broker.service.monitoring.history import BrokerSample
+from broker.service.monitoring.inventory import InventoryTopic
+from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
+from broker.topic.topic import Topic
+from magnetar.admin.inspection_values import MessageTrace
+from magnetar.admin.topic_values import Blocked, TopicStats
+from magnetar.admin.values import Refusal
+from magnetar.message_id import MessageId
+from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.scheduled_id import ScheduledId
+from magnetar.topic import TopicName
+from metadata.store import MetadataStore
+
+TOPICS_PER_TURN: Final = 250
+"""The number of topics to go through before yielding to the event loop."""
+MAX_SUSPECTS: Final = 50
+"""The number of topics, and of subscriptions per topic, whose statistics a diagnosis examines."""
+RECENT_MS: Final = 60_000
+"""The age up to which a refused request is a symptom."""
+_BLOCKED, _UNATTENDED, _BEHIND = 3, 2, 1
+
+
+class _Named(Protocol):
+    @property
+    def name(self) -> str: ...
+
+
+Item = TypeVar("Item", bound=_Named)
+Suspect = Topic | InventoryTopic | LoadFailure
+
+
+class LocalInspection:
+    def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
+        self._broker = broker
+        self._clock = clock
+        self._pace = SearchPace(clock, broker.settings.limits.administration.search_share)
+        self._trace = LocalTrace(store)
+
+    async def search(
+        self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
+    ) -> PartitionMatches:
+        found = await self._broker.existing_topic(topic)
+        scan = PartitionScan(found, query, self._clock, self._pace, self._decoder(topic))
+        wanted = min(max_messages, PAGE_ITEMS_MAX)
+        return await (scan.run(position, wanted) if wanted else scan.count())
+
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+        found = await self._trace.of(await self._broker.existing_topic(topic), message_id)
+        if found.message is None:
+            return found
+        return replace(found, message=await self._decoder(topic).with_json(found.message))
+
+    def _decoder(self, topic: str) -> PayloadDecoder:
+        return PayloadDecoder(self._broker.schemas, TopicName.parse(topic))
+
+    async def history(self, since_ms: int) -> list[BrokerSample]:
+        return self._broker.history.since(since_ms)
+
+    async def usage(self, prefix: str) -> UsageReport:
+        broker, now_s = self._broker, self._clock.monotonic_s()
+        await broker.inventory.settle()
+        listed = _visible(broker.inventory.topics(), prefix, broker.access)
+        loaded = _visible(broker.registry.all(), prefix, broker.access)
+        rows = [usage_of_listed(one) async for one in listed]
+        rows += [usage_of_loaded(one, now_s) async for one in loaded if not one.closing]
+        return UsageReport(rows, broker.inventory.complete)
+
+    async def symptoms(self, topic: str) -> Symptoms:
+        broker, refusals = self._broker, await self._refusals(topic)
+        if topic:
+            return Symptoms(refusals=refusals)
+        await broker.inventory.settle()
+        now_ms = self._clock.wall_ms()
+        ranked: list[tuple[tuple[int, int], Suspect]] = [
+            (rank, one)
+            async for one in _visible(broker.registry.all(), "", broker.access)
+            if not one.closing and (rank := _rank_of(one, now_ms))[0]
+        ]
+        ranked += [
+            ((_BLOCKED, 0), one)
+            async for one in _visible(broker.registry.recent_failures(), "", broker.access)
+        ]
+        ranked += [
+            ((_UNATTENDED, one.unloaded.backlog_messages), one)
+            async for one in _visible(broker.inventory.topics(), "", broker.access)
+            if one.unloaded
+            and (one.unloaded.backlogs or any(is_lagging(x, now_ms) for x in one.unloaded.holds))
+            and not broker.registry.get(one.name)
+        ]
+        worst = heapq.nlargest(MAX_SUSPECTS, ranked, key=lambda one: one[0])
+        stats = await asyncio.gather(*(self._stats(one) for _, one in worst))
+        certain = sum(rank[0] >= _UNATTENDED for rank, _ in ranked)
+        return Symptoms(tuple(stats), max(certain - MAX_SUSPECTS, 0), refusals)
+
+    async def _stats(self, topic: Suspect) -> TopicStats:
+        """Return the statistics that the rules use."""
+        owner = self._broker.settings.broker_id
+        if isinstance(topic, LoadFailure):
+            return TopicStats(topic.name, owner=owner, blocked=(Blocked(UNLOADABLE, topic.reason),))
+        if isinstance(topic, InventoryTopic):
+            assert topic.unloaded is not None
+            stats = unloaded_stats(topic.name, topic.unloaded)
+        else:
+            stats = await topic_stats(topic, owner, self._clock.monotonic_s())
+        behind = heapq.nlargest(MAX_SUSPECTS, stats.subscriptions, lambda one: one.backlog_messages)
+        return replace(stats, ledgers=(), producers=(), subscriptions=tuple(behind))
+
+    async def _refusals(self, topic: str) -> tuple[Refusal, ...]:
+        access = self._broker.access
+        if not await access.allows(require_principal(), "access.list", Resource()):
+            return ()
+        oldest_ms = self._clock.wall_ms() - RECENT_MS
+        return tuple(
+            one
+            for one in access.refusals.latest()
+            if one.operation in (LOOKUP, PRODUCE, CONSUME)
+            and one.last_time_ms >= oldest_ms
+            and topic in ("", one.resource)
+        )[:MAX_SUSPECTS]
+
+
+async def _visible(
+    topics: Iterable[Item], prefix: str, access: AccessControl
+) -> AsyncIterator[Item]:
+    """Yield the topics below `prefix` whose statistics the current principal may see."""
+    principal, sees_namespace = require_principal(), dict[tuple[str, str], bool]()
+    for number, topic in enumerate(topics, 1):
+        if number % TOPICS_PER_TURN == 0:
+            await yield_to_loop()
+        path = topic.name.partition("://")[2]
+        if not path.startswith(prefix):
+            continue
+        tenant, namespace, _ = path.split("/", 2)
+        if (tenant, namespace) not in sees_namespace:
+            allowed = await access.allows(principal, STATS, Resource(tenant, namespace))
+            sees_namespace[tenant, namespace] = allowed
+        if sees_namespace[tenant, namespace] or await access.allows(
+            principal, STATS, Resource(tenant, namespace, base_name(topic.name))
+        ):
+            yield topic
+
+
+def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
+    """Return how likely the topic has a problem (0 for not at all), and a key to break ties.
+
+    Among topics with consumers, the oldest backlog wins, so that busy topics hide no stuck one.
+    """
+    behind = [one for one in topic.state.subscriptions.values() if one.backlog_messages]
+    backlog = sum(one.backlog_messages for one in behind)
+    links = topic.replication.peers() if topic.policies.replication_clusters else ()
+    if (
+        topic.log.managed.blocked_reason
+        or topic.schedule.blocked_reason
+        or topic.quota.status().problem
+        or topic.quota.evicted
+        or topic.forward_queues.problems
+        or (topic.publishing.throttle.on and topic.publishing.throttle.throttled)
+        or any(one.waiting for one in links)
+    ):
+        return _BLOCKED, backlog
+    if any(not one.consumers and one.name not in topic.replication.subscriptions for one in behind):
+        return _UNATTENDED, backlog
+    lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
+    lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)
+    # An age of 0 is unknown until the statistics are read.
+    lags_s += (
+        (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
+        for one in topic.backlogs.stats()
+        if one.kind in KINDS
+    )
+    return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)

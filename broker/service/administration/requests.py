@@ -1,0 +1,153 @@
+"""The entry point for administration requests, shared by all protocol handlers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from broker.access.audit import audited
+from broker.access.context import acting_as, require_principal
+from broker.access.rules import Resource
+from broker.api.requests import Principal
+from broker.cluster.balance.balancer import Balancer
+from broker.features.groups.offset_mirror import OffsetMirror
+from broker.features.transactions.router import TransactionRouter
+from broker.peers.sharing import Sharing
+from broker.schemas.confluent.subjects import SubjectContext
+from broker.schemas.registry import SchemaRegistry
+from broker.service.administration.access import AccessAdministration
+from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.diagnosis import Diagnosis
+from broker.service.administration.exchanges import ExchangeAdministration
+from broker.service.administration.failover import Failover
+from broker.service.administration.half_messages import RoutedHalfMessages
+from broker.service.administration.local import LocalAdministration
+from broker.service.administration.namespace_deletion import NamespaceDeletion
+from broker.service.administration.patterns import Patterns
+from broker.service.administration.routed import RoutedAdministration
+from broker.service.administration.routed_trace import RoutedTrace
+from broker.service.administration.search.topic_search import TopicSearch
+from broker.service.administration.subscribing import Subscribing
+from broker.service.administration.unclaimed import UnclaimedAdministration
+from broker.service.broker import Broker
+from magnetar.errors import NotOwner
+from magnetar.runtime.clock import Clock
+from tenants.administration import TenantAdministration
+from tenants.clusters import ClusterAdministration
+from tenants.members import ClusterMembers
+from tenants.permissions import PermissionAdministration
+from tenants.policy_view import PolicyView
+
+
+@dataclass(frozen=True, slots=True)
+class AdministrationApi:
+    """All admin operations, grouped by subject. `Administration.request` yields this object.
+
+    Reading an attribute outside a request raises Unauthorized. Do not keep an attribute's value for
+    use after the request.
+    """
+
+    topics: RoutedAdministration
+    """Routes each call to the topic's owner."""
+    here: LocalAdministration
+    """Runs the calls that another broker has forwarded to this one."""
+    tenants: TenantAdministration
+    namespace_deletion: NamespaceDeletion
+    permissions: PermissionAdministration
+    access: AccessAdministration
+    policies: PolicyView
+    members: ClusterMembers
+    clusters: ClusterAdministration
+    sharing: Sharing
+    failover: Failover
+    unclaimed: UnclaimedAdministration
+    balancer: Balancer
+    subscribing: Subscribing
+    patterns: Patterns
+    search: TopicSearch
+    trace: RoutedTrace
+    cluster: ClusterView
+    diagnosis: Diagnosis
+    schemas: SchemaRegistry
+    subjects: SubjectContext
+    offset_mirror: OffsetMirror
+    transaction_router: TransactionRouter
+    exchanges: ExchangeAdministration
+    half_messages: RoutedHalfMessages
+    clock: Clock
+
+    if not TYPE_CHECKING:  # mypy would accept any attribute name
+
+        def __getattribute__(self, name: str) -> object:
+            if not name.startswith("_"):
+                require_principal()
+            return object.__getattribute__(self, name)
+
+
+class AuditEntry(NamedTuple):
+    """The description of a change in the audit log. It must not contain secrets."""
+
+    action: str
+    body: str = ""
+
+
+class Administration:
+    """Limits, times out, authorizes and audits every administration request of a broker."""
+
+    def __init__(self, broker: Broker, api: AdministrationApi) -> None:
+        self._broker = broker
+        self._api = api
+        self._limits = broker.settings.limits.administration
+        self._calls = 0
+
+    @asynccontextmanager
+    async def request(
+        self,
+        principal: Principal,
+        operation: str,
+        resource: Resource | Callable[[], Awaitable[Resource]],
+        *,
+        audit: AuditEntry | Callable[[], Awaitable[AuditEntry | None]] | None,
+        timeout_s: float | None = None,
+    ) -> AsyncIterator[AdministrationApi]:
+        """Authorize a request, and run the body of the `async with` on behalf of `principal`.
+
+        Args:
+            principal: The authenticated caller.
+            operation: A key of `broker.access.rules.RULES`. The body must do only this operation.
+            resource: The target of the operation. Pass a coroutine function to parse it from the
+                request under the call limit and the timeout.
+            audit: The entry for the audit log, or None if the request changes nothing. Pass a
+                coroutine function to read the rest of the request only after it is authorized.
+            timeout_s: The client's own timeout. It can only shorten the configured one.
+
+        Raises:
+            NotOwner: Too many requests are in progress, counted over all protocols.
+            Unauthorized: The principal may not do the operation.
+            TimeoutError: The request took too long, and its outcome is unknown.
+        """
+        if timeout_s is None or timeout_s > self._limits.timeout_s:
+            timeout_s = self._limits.timeout_s
+        with self._counted():
+            async with asyncio.timeout(timeout_s):
+                target = await resource() if callable(resource) else resource
+                await self._broker.permit(principal, operation, target)
+                entry = await audit() if callable(audit) else audit
+                with acting_as(principal), audited(principal, *entry) if entry else nullcontext():
+                    yield self._api
+
+    @contextmanager
+    def _counted(self) -> Iterator[None]:
+        if self._calls >= self._limits.calls:
+            raise NotOwner(
+                f"limit of administration calls reached ({self._limits.calls:,} per broker; setting"
+                " administration.calls); try another broker"
+            )
+        self._calls += 1
+        try:
+            yield
+        finally:
+            self._calls -= 1

@@ -1,0 +1,350 @@
+"""Finds the owner of a topic or partition and runs work there, locally or at another broker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple, Protocol, TypeVar
+
+from broker.api.requests import SYSTEM, NotServing
+from broker.service.administration.inspection import Inspection
+from broker.service.administration.interface import (
+    MessageOperations,
+    ScheduleOperations,
+    SubscriptionOperations,
+)
+from broker.service.administration.limits import (
+    ALL_BROKERS_TIMEOUT_S,
+    MAX_CONCURRENT_PARTITIONS,
+    OWNER_ATTEMPTS,
+    OWNER_BACKOFF_MAX_S,
+    OWNER_BACKOFF_S,
+)
+from broker.service.administration.operation_values import (
+    HalfMessageOperations,
+    PartitionOperations,
+)
+from broker.service.broker import Broker
+from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotOwner,
+    NotSupported,
+    OperationTimeout,
+    ResourceExists,
+    SubscriptionNotFound,
+    TopicNotFound,
+)
+from magnetar.message_id import MessageId
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
+
+Result = TypeVar("Result")
+
+
+class OwnerTopicOperations(Protocol):
+    """The operations on a whole topic that run at its owner; see `RoutedTopics`."""
+
+    async def stats(self, topic: str) -> TopicStats: ...
+
+    async def terminate(self, topic: str) -> tuple[MessageId, ...]: ...
+
+    async def truncate(self, topic: str) -> int: ...
+
+    async def compact(self, topic: str) -> None: ...
+
+    async def unload(self, topic: str) -> None: ...
+
+    async def delete(self, topic: str, force: bool = False) -> None: ...
+
+    async def why_space(self, topic: str) -> SpaceReport: ...
+
+    async def list(
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
+    ) -> TopicPage:
+        """List the non-persistent topics that this broker holds."""
+
+
+class OwnerAdministration(Protocol):
+    """The operations that run at the owner of a topic or partition.
+
+    Each call takes the full name of one topic or partition. Any broker other than the owner raises
+    NotOwner and changes nothing.
+    """
+
+    @property
+    def topics(self) -> OwnerTopicOperations: ...
+
+    @property
+    def subscriptions(self) -> SubscriptionOperations: ...
+
+    @property
+    def messages(self) -> MessageOperations: ...
+
+    @property
+    def schedule(self) -> ScheduleOperations: ...
+
+
+class Owner(OwnerAdministration, Protocol):
+    """The admin calls that can be made to a topic's owner, including broker-only calls."""
+
+    @property
+    def operations(self) -> PartitionOperations: ...
+
+    @property
+    def inspection(self) -> Inspection: ...
+
+    @property
+    def half_messages(self) -> HalfMessageOperations: ...
+
+
+class Silent(NamedTuple):
+    """The ids of the brokers that returned no result."""
+
+    brokers: tuple[str, ...]
+    outdated: frozenset[str]
+    """Those of them that responded, but run a release without the call."""
+
+
+class OwnerUnreachable(ConnectionFailed):
+    """The connection to the owner failed before the call was sent, so nothing was changed."""
+
+
+NOT_EXECUTED = (NotOwner, NotServing)
+"""The errors that guarantee that a call changed nothing. A client may retry after these errors."""
+
+Work = Callable[[Owner, str], Awaitable[Result]]
+"""A coroutine function that takes the owner and the full name of a topic or partition."""
+
+
+class Routing:
+    """Runs admin calls at the broker that owns a topic.
+
+    `peer` is a function that takes another broker's address and returns an admin client for that
+    broker.
+    """
+
+    def __init__(
+        self,
+        broker: Broker,
+        here: Owner,
+        peer: Callable[[str], Owner],
+        clock: Clock,
+        partitions_of: Callable[[TopicName], Awaitable[int]],
+    ) -> None:
+        self._broker = broker
+        self._here = here
+        self._peer = peer
+        self._clock = clock
+        self._partitions_of = partitions_of
+
+    async def names(self, topic: str) -> list[TopicName]:
+        """Return the names of the topic's partitions, in order.
+
+        If `topic` names a non-partitioned topic or a single partition, the list holds only that
+        name. Raises TopicNotFound.
+        """
+        name = TopicName.parse(topic)
+        if not name.persistent:
+            return [name]
+        partitions = await self._partitions_of(name.base)
+        if name.partition >= 0:
+            if name.partition >= partitions:
+                raise TopicNotFound(
+                    f"partition {name.local} does not exist: {name.base.full} has {partitions}"
+                    " partitions"
+                )
+            return [name]
+        return [name.with_partition(number) for number in range(partitions)] or [name]
+
+    async def at_owner(
+        self, name: TopicName, work: Work[Result], *, create: bool = False, load: bool = True
+    ) -> Result:
+        """Run `work` at the owner of one topic or partition, and return its result.
+
+        `work` is retried only after an error that guarantees that it changed nothing. If `create`
+        is true, a missing partition is created. If `load` is false, finding the owner does not load
+        the topic.
+
+        Raises TopicNotFound, ConnectionFailed if no owner is found, or any error from `work`.
+        """
+        failure: MagnetarError | None = None
+        unreachable = ""
+        pause_s = OWNER_BACKOFF_S
+        for _ in range(OWNER_ATTEMPTS):
+            if failure is not None:
+                await self._clock.sleep(pause_s)
+                pause_s = min(pause_s * 2, OWNER_BACKOFF_MAX_S)
+            found = await self._broker.lookup(
+                SYSTEM, name.full, unreachable, create=create, load=load
+            )
+            here = found.owner_address == str(self._broker.address)
+            owner = self._here if here else self._peer(found.owner_address)
+            try:
+                return await work(owner, name.full)
+            except OwnerUnreachable as error:
+                failure, unreachable = error, found.owner_address
+            except NotOwner as error:
+                failure, unreachable = error, ""
+        raise ConnectionFailed(f"no broker could serve {name.full}: {failure}")
+
+    async def at_all_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
+        """Run `work` at every partition, and return the results in order.
+
+        Partitions that do not exist yet are created. If `work` fails at a partition, the remaining
+        partitions are still tried before an error is raised.
+        """
+        names = await self.names(topic)
+        results = await self._at_owners(
+            names, lambda name: self.at_owner(name, work, create=name.partition >= 0)
+        )
+        return _all_done(results)
+
+    async def create_at_partitions(self, topic: str, work: Work[None]) -> None:
+        """Create a resource, such as a subscription, at every partition by running `work` there.
+
+        A partition is skipped if it already has the resource, so a client can repeat a
+        half-finished call. Raises ResourceExists only if all partitions already have the resource.
+        """
+        results = await self._at_owners(
+            await self.names(topic),
+            lambda name: self.at_owner(name, work, create=name.partition >= 0),
+        )
+        made = [one for one in results if not isinstance(one, ResourceExists)]
+        _all_done(made or results)
+
+    async def at_used_partitions(
+        self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
+    ) -> list[Result]:
+        """Run `work` at every existing partition, and return the results in order.
+
+        A partition does not exist until its first use. For each missing partition, the function
+        `absent` is called to supply the result.
+        """
+
+        async def at(name: TopicName) -> Result:
+            try:
+                return await self.at_owner(name, work, load=load)
+            except TopicNotFound:
+                if name.partition < 0:
+                    raise
+                return absent(name.full)
+
+        return _all_done(await self._at_owners(await self.names(topic), at))
+
+    async def at_partitions(
+        self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
+    ) -> list[Result]:
+        """Run `work` at every partition, and return the results. Raise the first error unchanged.
+
+        A partition does not exist until its first use. For each missing partition, the function
+        `absent` is called to supply the result. If `absent` is None, missing partitions are created
+        instead.
+        """
+
+        async def at(name: TopicName) -> Result:
+            try:
+                return await self.at_owner(name, work, create=absent is None)
+            except TopicNotFound:
+                if absent is None:
+                    raise
+                return absent()
+
+        results: list[Result] = []
+        for result in await self._at_owners(await self.names(topic), at):
+            if isinstance(result, BaseException):
+                raise result
+            results.append(result)
+        return results
+
+    async def at_subscribed_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
+        """Run `work` at every partition, and return the results.
+
+        A partition without the subscription gives no result. Raises SubscriptionNotFound if no
+        partition has the subscription.
+        """
+        results = await self._at_owners(
+            await self.names(topic), lambda name: self.at_owner(name, work)
+        )
+        absent = (SubscriptionNotFound, TopicNotFound)
+        there = [one for one in results if not isinstance(one, absent)]
+        if not there:
+            reported = next((one for one in results if isinstance(one, SubscriptionNotFound)), None)
+            raise reported or SubscriptionNotFound(f"{topic} has no such subscription")
+        return _all_done(there)
+
+    async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], Silent]:
+        """Run `work` at every broker. It gets the broker's id instead of a topic name.
+
+        Return the results, and the brokers that are unreachable or lack the call.
+        """
+        outdated: set[str] = set()
+
+        async def at(broker: BrokerRegistration) -> Result | None:
+            mine = broker.broker_id == self._broker.settings.broker_id
+            try:
+                async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
+                    there = self._here if mine else self._peer(str(broker.address))
+                    return await work(there, broker.broker_id)
+            except NotSupported:
+                outdated.add(broker.broker_id)
+                return None
+            except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
+                return None
+
+        brokers = self._broker.directory.all()
+        responses = await asyncio.gather(*map(at, brokers))
+        silent = tuple(
+            broker.broker_id
+            for broker, response in zip(brokers, responses, strict=True)
+            if response is None
+        )
+        return [one for one in responses if one is not None], Silent(silent, frozenset(outdated))
+
+    async def _at_owners(
+        self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]
+    ) -> list[Result | BaseException]:
+        slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
+
+        async def one(name: TopicName) -> Result:
+            async with slots:
+                return await at(name)
+
+        return await asyncio.gather(*map(one, names), return_exceptions=True)
+
+
+def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
+    """Return the partitions' results, or raise an error that says how many partitions succeeded.
+
+    The errors in `NOT_EXECUTED` promise the client that nothing was changed. Such an error is
+    therefore raised only if every partition failed with one. Otherwise another partition's error or
+    ConnectionFailed is raised instead.
+    """
+    failures = [one for one in results if isinstance(one, BaseException)]
+    done = [one for one in results if not isinstance(one, BaseException)]
+    if not failures:
+        return done
+    first = next((one for one in failures if not isinstance(one, NOT_EXECUTED)), failures[0])
+    if done and isinstance(first, MagnetarError) and len(first.args) == 1:
+        extended = _with_suffix(first, f" ({len(done)} of {len(results)} partitions were done)")
+        raise ConnectionFailed(str(extended)) if isinstance(extended, NOT_EXECUTED) else extended
+    raise first
+
+
+def _with_suffix(error: MagnetarError, more: str) -> MagnetarError:
+    """Return a copy of the error with the text `more` appended to its message.
+
+    Return the original error if its class cannot be constructed from a message alone.
+    """
+    try:
+        return type(error)(f"{error}{more}")
+    except TypeError:
+        return error

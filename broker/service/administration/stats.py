@@ -1,0 +1,316 @@
+"""Collects the statistics of a topic and its subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from broker.api.requests import SubscriptionKind
+from broker.features.mqtt.stats import mqtt_stats
+from broker.service.administration.merging import group_of_members
+from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.retention import space_report
+from broker.topic.retention.backlog_summary import SHOWN_HOLDS, group_backlogs_of
+from broker.topic.retention.holds import SUBSCRIPTION
+from broker.topic.state.subscription_name import group_of, member_of
+from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.subscriptions.subscription_report import abbreviate_names, snapshot_of
+from broker.topic.topic import Topic
+from magnetar.admin.topic_values import (
+    Blocked,
+    ConsumerStats,
+    GroupStats,
+    Holder,
+    HoldStats,
+    LedgerSpace,
+    LedgerStats,
+    ProducerStats,
+    QuotaStats,
+    SpaceReport,
+    SubscriptionStats,
+    TopicStats,
+    Traffic,
+)
+from magnetar.enums import ConsumerType
+from magnetar.errors import MagnetarError
+from metadata.unloaded_state import UnloadedState
+
+UNKNOWN = -1
+
+
+async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
+    """Return the statistics of a loaded topic. `owner` is this broker's id."""
+    topic.holds.refresh()
+    await topic.backlogs.read_ages()
+    log, record = topic.log.managed, topic.log.managed.record
+    subscriptions = _subscriptions(topic, now_s)
+    fetched = Traffic() if topic.fetcher is None else topic.fetcher.traffic.read(now_s)
+    return TopicStats(
+        topic=topic.name,
+        owner=owner,
+        epoch=log.owner.epoch,
+        created_ms=record.created_ms,
+        terminated=record.terminated,
+        incoming=topic.publishing.traffic.read(now_s),
+        outgoing=sum((one.outgoing for one in subscriptions), fetched),
+        messages=await _stored_messages(topic),
+        entries=log.entries,
+        storage_bytes=log.size_bytes,
+        state_bytes=log.state.size_bytes,
+        pending_publish_bytes=topic.publishing.pending_bytes,
+        ledgers=tuple(
+            LedgerStats(
+                info.ledger_id,
+                log.entries_of(info),
+                log.bytes_of(info),
+                not info.closed_ms,
+                info.closed_ms,
+            )
+            for info in record.ledgers
+        ),
+        producers=_producers(topic),
+        waiting_producers=topic.publishing.admission.waiting,
+        subscriptions=subscriptions,
+        blocked=(*_blocked(topic), *_throttled(topic, now_s)),
+        scheduled_messages=topic.schedule.count,
+        next_due_ms=topic.schedule.next_due_ms or 0,
+        expired_messages=sum(one.expired_messages for one in subscriptions),
+        dead_lettered_messages=sum(one.dead_lettered_messages for one in subscriptions),
+        dropped_messages=topic.quota.status().evicted_messages
+        + (0 if topic.memory is None else topic.memory.dropped_messages),
+        quota=_quota(topic),
+        standby=topic.standby,
+        compaction=topic.compactor.stats(),
+        replication=topic.replication.peers(),
+        origins=topic.replication.origins(),
+        draining=_draining(topic),
+        groups=tuple(GroupStats(*one) for one in sorted(topic.group_backlogs().items())),
+        mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt, topic.log.gaps)
+        if topic.mqtt and topic.state.mqtt
+        else None,
+        holds=topic.backlogs.stats(),
+    )
+
+
+def _draining(topic: Topic) -> str:
+    if not topic.is_draining:
+        return ""
+    return topic.layout.kept_because() or "it is empty, and is deleted after the later partitions"
+
+
+def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
+    """Return the statistics that the record of an unloaded topic has."""
+    by_name: dict[str, list[SubscriptionStats]] = {}
+    for name, messages, oldest_ms in state.backlogs:
+        by_name.setdefault(group_of(name), []).append(
+            SubscriptionStats(
+                member_of(name) or name,
+                ConsumerType.Broadcast if member_of(name) else ConsumerType.Exclusive,
+                backlog_messages=messages,
+                blocked=(Blocked(Block.NO_CONSUMERS.name.lower(), Block.NO_CONSUMERS.value),),
+                oldest_backlog_ms=oldest_ms,
+            )
+        )
+    subscriptions = tuple(
+        group_of_members(name, found) if found[0].type is ConsumerType.Broadcast else found[0]
+        for name, found in by_name.items()
+    )
+    holds = [HoldStats(SUBSCRIPTION.code, *one) for one in state.backlogs[:SHOWN_HOLDS]]
+    return TopicStats(
+        topic,
+        storage_bytes=state.size_bytes,
+        subscriptions=subscriptions,
+        groups=tuple(GroupStats(*one) for one in sorted(group_backlogs_of(state).items())),
+        holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),
+    )
+
+
+def _quota(topic: Topic) -> QuotaStats:
+    status = topic.quota.status()
+    return QuotaStats(
+        status.size_bytes,
+        status.limit_bytes,
+        status.oldest_ms,
+        status.limit_age_ms,
+        status.policy.value,
+        status.slowest_subscription,
+        status.problem or "",
+        status.evicted_messages,
+    )
+
+
+async def _stored_messages(topic: Topic) -> int:
+    ledgers = topic.log.managed.record.ledgers
+    if not ledgers:
+        return 0
+    try:
+        first = await topic.log.first_ordinal_of(ledgers[0].ledger_id)
+    except MagnetarError:  # the bookies are unavailable; `blocked` may give the reason
+        return UNKNOWN
+    return 0 if first is None else topic.log.messages_between(first, topic.log.end_ordinal)
+
+
+def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
+    return tuple(
+        ProducerStats(
+            session.producer_name,
+            session.producer_epoch,
+            session.grant.mode.name.lower(),
+            session.outstanding,
+            session.source.last_stored,
+            session.protocol,
+        )
+        for session in topic.publishing.producers.values()
+    )
+
+
+def _blocked(topic: Topic) -> tuple[Blocked, ...]:
+    reasons = []
+    if topic.log.managed.blocked_reason is not None:
+        reasons.append(Blocked("bookies", topic.log.managed.blocked_reason))
+    if topic.schedule.blocked_reason is not None:
+        reasons.append(Blocked("schedule", topic.schedule.blocked_reason))
+    held = topic.publishing.congested  # also refreshes the quota status, which is read next
+    problem = topic.quota.status().problem
+    if problem is not None:
+        reasons.append(Blocked("backlog_quota", problem))
+    elif topic.schedule.congested:
+        reasons.append(
+            Blocked(
+                "congested",
+                "delayed messages use too much memory on this broker; producers wait until some are"
+                " written to bookies",
+            )
+        )
+    elif held:
+        reasons.append(
+            Blocked(
+                "congested",
+                f"{topic.log.pending_bytes:,} bytes are being sent to bookies; producers wait",
+            )
+        )
+    for subscription, problem in topic.forward_queues.problems.items():
+        reasons.append(Blocked("dead_letters", f"{subscription} {problem}"))
+    return tuple(reasons)
+
+
+def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
+    """Yield the topic's rate limits that are throttling clients now.
+
+    Limits of a single subscription appear in that subscription's statistics instead.
+    """
+    throttle = topic.publishing.throttle
+    if throttle.on and throttle.throttled:
+        names = ", ".join(session.producer_name for session in throttle.throttled)
+        yield Blocked(
+            "publish_rate", f"publishing is limited to {throttle.limit}; slowed down: {names}"
+        )
+    for reader in topic.subscriptions():
+        if not reader.name and (limit := reader.dispatcher.throttled_by):
+            yield Blocked(
+                "dispatch_rate",
+                f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}",
+            )
+    if held := topic.subscribe_rate.held(now_s):
+        yield Blocked(
+            "subscribe_rate",
+            f"each consumer is limited to {topic.subscribe_rate}; waiting:"
+            f" {abbreviate_names(held)}",
+        )
+
+
+def _subscriptions(topic: Topic, now_s: float) -> tuple[SubscriptionStats, ...]:
+    by_name: dict[str, list[Subscription]] = {}
+    for one in topic.state.subscriptions.values():
+        by_name.setdefault(group_of(one.name), []).append(one)
+    return tuple(stats_of(name, found, topic, now_s) for name, found in by_name.items())
+
+
+def stats_of(
+    name: str,
+    subscriptions: Sequence[Subscription],
+    topic: Topic,
+    now_s: float,
+    *,
+    as_group: bool = True,
+) -> SubscriptionStats:
+    """Return the statistics of one subscription, or the combined statistics of a broadcast group.
+
+    For a broadcast group, `subscriptions` holds the members.
+    """
+    found = [_stats(one, topic, now_s) for one in subscriptions]
+    if as_group and subscriptions[0].member:
+        return group_of_members(name, found)
+    return found[0]
+
+
+def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
+    now, name = snapshot_of(subscription), subscription.name
+    dropped = topic.quota.evicted.get(name, 0)
+    if topic.memory is not None:
+        dropped += topic.memory.dropped_of.get(name, 0)
+    return SubscriptionStats(
+        name=now.member or now.name,
+        type=ConsumerType(SubscriptionKind(now.kind).name.lower()),
+        durable=now.durable,
+        created_ms=subscription.created_ms,
+        filter=now.filter,
+        tags=now.tags,
+        backlog_messages=now.backlog,
+        unacknowledged_messages=now.unacknowledged,
+        redelivering_messages=now.waiting,
+        outgoing=subscription.dispatcher.traffic.read(now_s),
+        consumers=tuple(
+            ConsumerStats(
+                one.name,
+                one.consumer_id,
+                one.permits,
+                one.delivered_messages,
+                one.unacknowledged_messages,
+                one.active,
+                one.protocol,
+            )
+            for one in now.consumers
+        ),
+        blocked=tuple(Blocked(one.reason.name.lower(), one.text) for one in now.blocked),
+        expired_messages=subscription.expiry.expired_messages,
+        dead_lettered_messages=subscription.dead_lettered_messages,
+        dropped_messages=dropped,
+        delayed_messages=now.delayed,
+        dead_lettering_messages=now.dead_lettering,
+        set_aside_messages=now.set_aside,
+        held_keys=now.held_keys,
+        draining_keys=now.draining_keys,
+        hold_failed_keys=now.hold_failed_keys,
+        max_deliveries=now.max_deliveries,
+        dead_letter_topic=now.dead_letter_topic,
+        replicated=name in topic.replication.subscriptions,
+        oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
+        aborted_messages=sum(
+            end - first - subscription.cursor.mask(first, end - first).bit_count()
+            for first, end in topic.log.transactions.aborted.between(
+                subscription.cursor.floor, topic.log.end_ordinal
+            )
+        ),
+    )
+
+
+def space_value(found: space_report.SpaceReport) -> SpaceReport:
+    """Convert the broker's space report to the SDK's type."""
+    return SpaceReport(
+        found.topic,
+        found.size_bytes,
+        tuple(
+            LedgerSpace(
+                one.ledger_id,
+                one.use.name.lower(),
+                one.entries,
+                one.size_bytes,
+                one.last_append_ms,
+                tuple(
+                    Holder(held.reason.name.lower(), held.text, held.subscription, held.until_ms)
+                    for held in one.held_by
+                ),
+            )
+            for one in found.ledgers
+        ),
+    )

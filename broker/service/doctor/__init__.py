@@ -1,0 +1,11 @@
+"""The rules of `magnetar doctor` and `magnetar cluster health`. They do no I/O.
+
+A rule turns statistics into findings. `broker.service.administration.diagnosis` collects the
+statistics.
+
+- `findings`: the kinds of findings, and their order
+- `server_rules`: brokers, bookies, ledgers and peer clusters
+- `topic_rules`: why producers wait, and why space is not freed
+- `subscription_rules`: why consumers get no messages
+- `hold_rules`: groups, MQTT sessions and transactions that hold messages too long
+"""

@@ -1,0 +1,74 @@
+"""Finds the consumer groups, MQTT sessions and transactions that hold a topic's messages too long.
+
+Subscriptions and peers have rules of their own, which know more about them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from broker.service.doctor.findings import (
+    LAGGING_S,
+    WARNING,
+    Code,
+    counted,
+    duration,
+    magnetar,
+    short_name,
+)
+from broker.topic.retention.holds import GROUP, MQTT_SESSION, TRANSACTION
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.topic_values import HoldStats, TopicStats
+
+MQTT_BACKLOG_MESSAGES: Final = 100_000
+"""Devices are often offline for long, so only the size of a session's backlog counts."""
+KINDS: Final = (GROUP.code, MQTT_SESSION.code, TRANSACTION.code)
+END_TRANSACTION: Final = "make its producer commit or abort it, or wait for its timeout"
+
+
+def is_lagging(hold: HoldStats, now_ms: int) -> bool:
+    """Return whether this module has a finding for a hold."""
+    if hold.kind == MQTT_SESSION.code:
+        return bool(hold.name) and hold.backlog_messages >= MQTT_BACKLOG_MESSAGES
+    is_old = 0 < hold.oldest_backlog_ms <= now_ms - LAGGING_S * 1000
+    return is_old and hold.kind in KINDS
+
+
+def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
+    """Yield a warning for each lagging group, MQTT session and transaction."""
+    name = short_name(stats.topic)
+    show = magnetar("admin topics stats", name)
+    for hold in (one for one in stats.holds if is_lagging(one, now_ms)):
+        messages = counted(hold.backlog_messages, "message")
+        age = duration((now_ms - hold.oldest_backlog_ms) / 1000)
+        if hold.kind == MQTT_SESSION.code:
+            yield Finding(
+                WARNING,
+                Code.CONSUMERS_SLOW,
+                f"MQTT session {hold.name!r} of {name} is {messages} behind",
+                "the topic keeps them until the session has read them or expires",
+                "connect its client or a member of its group; connecting with a clean start ends a"
+                " session",
+                show,
+            )
+        elif hold.kind == GROUP.code:
+            yield Finding(
+                WARNING,
+                Code.GROUP_LAGS,
+                f"consumer group {hold.name!r} of {name} is {messages} and {age} behind",
+                "the topic keeps them until the group has committed them"
+                if hold.keeps_messages
+                else "retention may delete them before the group has read them",
+                "start or add its consumers; or, if nobody needs these messages, delete the group",
+                show,
+            )
+        else:
+            yield Finding(
+                WARNING,
+                Code.TRANSACTION_OPEN,
+                f"transaction {hold.name!r} has been open in {name} for {age}",
+                f"consumers wait for {messages}, and their space is not freed",
+                END_TRANSACTION,
+                show,
+            )

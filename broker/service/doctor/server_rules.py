@@ -1,0 +1,279 @@
+"""Finds the problems of brokers, bookies, ledgers and peer clusters."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Container, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from broker.service.doctor.findings import (
+    CRITICAL,
+    LAGGING_S,
+    WARNING,
+    Code,
+    duration,
+    lifting,
+    magnetar,
+)
+from broker.service.monitoring.departures import Departure
+from broker.service.monitoring.ledger_census import LedgerCounts
+from ledger.repair.roster import Roster
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.values import Refusal
+from magnetar.ids import BookieId
+from metadata.bookies import BookieRegistration
+from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
+from metadata.replication_lag import PeerLag
+
+_FEWER_COPIES: Final = "its messages have one copy fewer"
+_LIST_BOOKIES: Final = magnetar("admin bookies list")
+
+
+@dataclass(frozen=True, slots=True)
+class Servers:
+    """What the metadata says about the servers. `ledgers` is None until they are counted."""
+
+    brokers: Sequence[BrokerRegistration]
+    bookies: Sequence[BookieId]
+    roster: Roster
+    ledgers: LedgerCounts | None
+    unclaimed_ledgers: int
+    ack_quorum: int = 1
+
+
+def of_servers(servers: Servers) -> Iterator[Finding]:
+    roster, writable = servers.roster, len(servers.roster.writable)
+    if not servers.brokers:
+        yield Finding(
+            CRITICAL, Code.NO_BROKER, "no broker runs", "clients cannot connect", "start a broker"
+        )
+    if writable < servers.ack_quorum:
+        yield Finding(
+            CRITICAL,
+            Code.TOO_FEW_BOOKIES,
+            f"too few bookies are writable: {writable}, and ack_quorum is {servers.ack_quorum}"
+            if writable
+            else "no bookie is writable",
+            "producers wait",
+            "start bookies, or free disk space",
+            _LIST_BOOKIES,
+        )
+    yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
+    yield from _of_connections(servers.brokers, roster)
+    yield from _of_protocols(servers.brokers)
+    for bookie in servers.bookies:
+        yield from _of_bookie(bookie, roster)
+
+
+def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
+    for protocol in (PULSAR, KAFKA):
+        lacking = [one.broker_id for one in brokers if protocol not in one.more_addresses]
+        for name in lacking if len(lacking) < len(brokers) else ():
+            yield Finding(
+                WARNING,
+                Code.PROTOCOL_MISSING,
+                f"broker {name} has no port for {protocol.title()}'s clients, although other"
+                " brokers have",
+                "those clients cannot use its topics",
+                f"restart it with --{protocol}-port, or move its topics away",
+                magnetar("admin brokers drain", name),
+            )
+
+
+def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> Iterator[Finding]:
+    """Blame a bookie that all of several brokers miss. A dead one stays registered for a while."""
+    reachable = set(roster.running)
+    for bookie in sorted(roster.running) if len(brokers) > 1 else ():
+        if all(bookie in one.unreachable_bookies for one in brokers):
+            reachable.remove(bookie)
+            yield Finding(
+                WARNING,
+                Code.BOOKIES_UNREACHABLE,
+                f"bookie {bookie} does not respond to any broker",
+                "topics get fewer copies, or their producers wait",
+                "restart it, or repair the network",
+                "systemctl restart magnetar-bookie",
+            )
+    for broker in brokers:
+        if missed := [one for one in broker.unreachable_bookies if one in reachable]:
+            drain = magnetar("admin brokers drain", broker.broker_id)
+            yield Finding(
+                WARNING,
+                Code.BOOKIES_UNREACHABLE,
+                f"broker {broker.broker_id} cannot connect to these bookies: {', '.join(missed)}",
+                "its topics get fewer copies, or their producers wait",
+                f"repair the network, or run `{drain}`",
+                drain,
+            )
+
+
+def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
+    if ledgers.unreadable:
+        yield Finding(
+            CRITICAL,
+            Code.LEDGERS_UNREADABLE,
+            f"ledgers with entries on no running bookie: {ledgers.unreadable}",
+            "consumers wait at these entries",
+            "start the bookies that are down",
+            _LIST_BOOKIES,
+        )
+    if ledgers.short:
+        yield Finding(
+            WARNING,
+            Code.LEDGERS_UNDER_REPLICATED,
+            f"ledgers with too few copies: {ledgers.short}",
+            "their messages survive fewer lost disks",
+            "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers",
+            magnetar("fsck --repair"),
+        )
+    if unclaimed:
+        command = magnetar("admin ledgers unclaimed")
+        yield Finding(
+            WARNING,
+            Code.LEDGERS_UNCLAIMED,
+            f"ledgers that restored metadata lack: {unclaimed}",
+            "no topic has their messages",
+            f"decide about them with `{command}`",
+            command,
+        )
+
+
+def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
+    running, retire = roster.running.get(bookie), magnetar("cluster decommission", bookie)
+    if bookie in roster.leaving:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_LEAVING,
+            f"bookie {bookie} is being decommissioned",
+            "none",
+            f"finish it with `{retire}`",
+            retire,
+        )
+    elif running is None:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_DOWN,
+            f"bookie {bookie} is down",
+            f"{_FEWER_COPIES} until they are copied to another bookie",
+            f"start it, or, if it is gone permanently, run `{retire}`",
+            "systemctl start magnetar-bookie",
+        )
+    elif running.read_only:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_READ_ONLY,
+            f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
+            "producers wait if too few bookies are writable",
+            "remove the cause, or add a bookie",
+            _to_make_writable(running),
+        )
+    if running is not None and running.limbo:
+        yield Finding(
+            WARNING,
+            Code.BOOKIE_LOST_DATA,
+            f"bookie {bookie} has lost data (limbo)",
+            _FEWER_COPIES,
+            "keep the other bookies running while it refills itself; its log says what is left",
+            magnetar("fsck --repair"),
+        )
+
+
+def _to_make_writable(bookie: BookieRegistration) -> str:
+    if bookie.admin_address is None:
+        return _LIST_BOOKIES
+    url = f"http://{bookie.admin_address}/v1/bookie"
+    if "operator" in bookie.read_only_because:
+        return shlex.join(["curl", "-d", '{"read_only": false}', f"{url}/read-only"])
+    return shlex.join(["curl", "-X", "POST", f"{url}/gc"])
+
+
+def of_brokers(
+    brokers: Iterable[BrokerRegistration],
+    silent: Sequence[str],
+    outdated: Container[str],
+    departures: Iterable[Departure],
+    now_ms: int,
+) -> Iterator[Finding]:
+    """Yield what only a running broker can know. `silent` lists the brokers that sent no report."""
+    for broker in brokers:
+        name = broker.broker_id
+        if name in outdated:
+            yield not_checked(f"the topics of broker {name}", "it runs an older release")
+        elif name in silent:
+            yield Finding(
+                CRITICAL,
+                Code.BROKER_UNRESPONSIVE,
+                f"broker {name} does not respond at {broker.address}",
+                "its topics wait until another broker takes them over",
+                "restart it, or repair the network",
+                "systemctl restart magnetar-broker",
+            )
+        elif broker.draining:
+            yield Finding(
+                WARNING,
+                Code.BROKER_DRAINING,
+                f"broker {name} is draining",
+                "it takes no topics",
+                "stop it, or let it take topics again",
+                magnetar("admin brokers resume", name),
+            )
+    for broker, time_ms in departures:
+        yield Finding(
+            WARNING,
+            Code.BROKER_DOWN,
+            f"broker {broker.broker_id} has been down for {duration((now_ms - time_ms) / 1000)}",
+            "the other brokers serve its topics",
+            f"start it again at {broker.address.host}; its log says why it ended",
+            "systemctl start magnetar-broker",
+        )
+
+
+def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
+    """Yield a finding if replication to a peer lags. `topic` is the topic that lags most."""
+    if lag.waiting or lag.age_s >= LAGGING_S:
+        yield Finding(
+            WARNING,
+            Code.REPLICATION_LAGS,
+            f"replication to {lag.peer} {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
+            f"{lag.messages:,} messages exist at this site only, and their space is not freed",
+            f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}",
+            lifting(lag.waiting, topic) or magnetar("admin clusters list"),
+            topic,
+        )
+
+
+def of_refusal(refusal: Refusal) -> Finding:
+    problem = refusal.reason.partition("; an administrator")[0]
+    return Finding(
+        WARNING,
+        Code.ACCESS_REFUSED,
+        f"a client at {refusal.host} is refused: {problem}",
+        f"it cannot use {refusal.resource}",
+        "give the client valid credentials, or grant what the list of refusals names",
+        magnetar("admin access refused"),
+    )
+
+
+def metadata_unavailable(problem: str) -> Finding:
+    return Finding(
+        CRITICAL,
+        Code.METADATA_UNAVAILABLE,
+        problem,
+        "no topic can be loaded or moved, and nothing else was checked",
+        "start ZooKeeper; more than half of its servers must run",
+        "systemctl start zookeeper",
+    )
+
+
+def not_checked(
+    what: str, reason: str, severity: str = WARNING, remedy: str = "ask again later"
+) -> Finding:
+    return Finding(
+        severity,
+        Code.NOT_CHECKED,
+        f"{what} were not checked: {reason}",
+        "there may be more problems",
+        remedy,
+        magnetar("doctor"),
+    )

@@ -1,0 +1,273 @@
+"""Finds out why a topic's producers wait, and why its space is not freed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Final
+
+from broker.service.doctor import hold_rules, subscription_rules
+from broker.service.doctor.findings import (
+    CRITICAL,
+    NOTE,
+    WARNING,
+    Code,
+    counted,
+    duration,
+    lifting,
+    magnetar,
+    short_name,
+)
+from broker.topic.retention.holds import GROUP, MQTT_SESSION, PEER, SUBSCRIPTION
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
+
+UNLOADABLE: Final = "unloadable"
+_RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
+
+
+def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Finding]:
+    """Yield the findings of a topic and its subscriptions, one per cause for all partitions.
+
+    `is_partial` means that some partitions may be missing from the statistics.
+    """
+    reasons: dict[str, tuple[Blocked, TopicStats]] = {}
+    for part in stats.partitions or (stats,):
+        for blocked in part.blocked:
+            reasons.setdefault(blocked.reason, (blocked, part))
+    found = [_of_blocked(stats, *reason) for reason in reasons.values()]
+    found += _of_state(stats, now_ms)
+    found += _of_mqtt(stats)
+    found += hold_rules.of_holds(stats, now_ms)
+    for subscription in stats.subscriptions:
+        found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
+    return (replace(one, topic=stats.topic) for one in found)
+
+
+def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Finding:
+    name, text = short_name(stats.topic), blocked.text
+    if blocked.reason == UNLOADABLE:
+        return unavailable(stats.topic, text)
+    if blocked.reason == "backlog_quota" and part.quota is not None:
+        return _of_quota(stats, part.quota, part.holds)
+    if blocked.reason in _RATES:
+        return Finding(
+            WARNING,
+            Code.RATE_LIMITED,
+            f"{name}: {text}",
+            "clients wait",
+            "raise or remove the limit, or add partitions",
+            lifting(text, stats.topic),
+        )
+    if blocked.reason == "dead_letters":
+        return Finding(
+            WARNING,
+            Code.DEAD_LETTERS_BLOCKED,
+            f"dead letters of {name} cannot be moved: {text}",
+            "they stay in the backlog",
+            "make the dead-letter topic accept messages, or choose another one",
+            magnetar("admin topics stats", name),
+        )
+    if blocked.reason == "congested":
+        return Finding(
+            NOTE,
+            Code.PRODUCERS_CONGESTED,
+            f"{name}: {text}",
+            "producers send faster than the bookies store",
+            "add bookies, or use faster disks",
+            magnetar("admin bookies list"),
+        )
+    return Finding(
+        CRITICAL,
+        Code.STORAGE_BLOCKED,
+        f"{name} cannot store messages: {text}",
+        "producers wait",
+        "start or add bookies; or lower the topic's ensemble_size, write_quorum and ack_quorum,"
+        " and unload it",
+        magnetar("admin policies effective", topic=name),
+    )
+
+
+def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]) -> Finding:
+    name = short_name(stats.topic)
+    slowest = next(
+        (one for one in stats.subscriptions if one.name == quota.slowest_subscription), None
+    )
+    kinds = {one.code: one for one in (SUBSCRIPTION, GROUP, MQTT_SESSION, PEER)}
+    largest = next((x for x in holds if x.keeps_messages and x.name and x.kind in kinds), None)
+    if largest is not None and largest.kind == PEER.code:
+        cause = f"replication to {largest.name} lags"
+    elif largest is not None and largest.kind != SUBSCRIPTION.code:
+        cause = f"{kinds[largest.kind].noun} {largest.name!r} is behind"
+    elif slowest is not None and slowest.backlog_messages:
+        state = "is too slow" if slowest.consumers else "has no consumer"
+        cause = f"subscription {slowest.name!r} {state}"
+    else:
+        cause = "it has no subscription" if not stats.subscriptions else "of its backlog"
+    limit = "bytes" if 0 <= quota.limit_bytes < quota.backlog_bytes else "age_ms"
+    effects = {"producer_hold": "producers wait", "producer_reject": "new messages are refused"}
+    return Finding(
+        CRITICAL,
+        Code.BACKLOG_QUOTA,
+        f"{name} exceeds its backlog quota, because {cause}",
+        effects.get(quota.policy, "the oldest messages are dropped"),
+        f"consume the backlog, or raise or remove the policy backlog_quota_{limit}",
+        magnetar("admin policies set", f"backlog_quota_{limit}=-1", topic=name),
+        subscription="" if slowest is None else slowest.name,
+    )
+
+
+def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
+    name, state = short_name(stats.topic), stats.mqtt
+    if state is not None and state.problem:
+        yield Finding(
+            CRITICAL,
+            Code.MESSAGES_UNREADABLE,
+            f"{name}: {state.problem}",
+            "they get no messages until it can be read",
+            "start the bookies that are down",
+            magnetar("admin bookies list"),
+        )
+
+
+def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
+    name = short_name(stats.topic)
+    show = magnetar("admin topics stats", name)
+    if stats.dropped_messages and stats.topic.startswith("persistent:"):
+        yield Finding(
+            WARNING,
+            Code.MESSAGES_DROPPED,
+            f"the backlog quota of {name} has dropped"
+            f" {counted(stats.dropped_messages, 'unconsumed message')}",
+            "consumers do not get them",
+            "raise the quota, or make producers wait instead",
+            magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name),
+        )
+    if stats.compaction is not None and stats.compaction.last_error:
+        yield Finding(
+            WARNING,
+            Code.COMPACTION_FAILING,
+            f"{name} cannot be compacted: {stats.compaction.last_error}",
+            "its new messages are not deleted, so it keeps growing",
+            "remove that cause; the broker tries again by itself",
+            show,
+        )
+    if draining := [one for one in stats.partitions or (stats,) if one.draining]:
+        yield Finding(
+            NOTE,
+            Code.PARTITIONS_DRAINING,
+            f"a resize has removed {short_name(draining[-1].topic)}, but {draining[-1].draining}",
+            "the partition stays readable, and is deleted when nothing needs it",
+            "wait, or remove that reason",
+            show,
+        )
+    if stats.terminated:
+        yield Finding(
+            NOTE,
+            Code.TERMINATED,
+            f"{name} is terminated",
+            "it refuses producers permanently, and consumers end at its last message",
+            "publish to another topic",
+            show,
+        )
+    if stats.standby:
+        yield Finding(
+            NOTE,
+            Code.STANDBY,
+            f"{name} refuses producers: {stats.standby}",
+            "it gets messages only by replication",
+            "publish to the active cluster, or fail over",
+            magnetar("admin clusters list"),
+        )
+    if stats.waiting_producers:
+        holder = repr(stats.producers[0].name) if stats.producers else "another producer"
+        yield Finding(
+            NOTE,
+            Code.PRODUCERS_WAITING,
+            f"{name} is held by {holder}, and exclusive access is awaited by"
+            f" {counted(stats.waiting_producers, 'producer')}",
+            "they cannot publish",
+            f"close {holder}",
+            show,
+        )
+    is_idle = any(one.consumers and not one.backlog_messages for one in stats.subscriptions)
+    if stats.scheduled_messages and is_idle and not stats.outgoing.messages_per_second:
+        yield Finding(
+            NOTE,
+            Code.DELAYED_MESSAGES,
+            f"{name} has only delayed messages: {stats.scheduled_messages:,}",
+            f"the next is due in {duration((stats.next_due_ms - now_ms) / 1000)}"
+            if stats.next_due_ms
+            else "they are half messages, which wait for a producer to commit or roll them back",
+            "wait, or move them to an earlier time",
+            magnetar("admin schedule list", name),
+        )
+
+
+def of_space(report: SpaceReport) -> Iterator[Finding]:
+    """Yield a note if something other than a backlog keeps the topic's closed ledgers."""
+    name = short_name(report.topic)
+    ledgers = [one for part in report.partitions or (report,) for one in part.ledgers]
+    holders = [
+        (ledger, held)
+        for ledger in ledgers
+        if all(one.reason != "open" for one in ledger.held_by)
+        for held in ledger.held_by
+        if held.reason in ("no_subscription", "retention_time", "retention_for_ever")
+    ]
+    if holders:
+        size_bytes, first = sum(ledger.size_bytes for ledger, _ in holders), holders[0][1]
+        is_retained = first.reason != "no_subscription"
+        yield Finding(
+            NOTE,
+            Code.SPACE_KEPT,
+            f"the space of {name} is not freed: {first.text}",
+            f"{size_bytes:,} bytes stay on the bookies",
+            ("shorten the retention" if is_retained else "subscribe, or set a retention time")
+            + ", which deletes the older messages",
+            magnetar("admin policies set", "retention_minutes=60", topic=name)
+            if first.reason != "retention_time"
+            else magnetar("admin topics why-space", name),
+            report.topic,
+        )
+
+
+def outdated_configs(topic: str, missing: Mapping[str, object]) -> Finding:
+    """Return the finding for a topic whose Kafka configs lack these policies."""
+    name = short_name(topic)
+    changes = [f"{policy}={str(value).lower()}" for policy, value in missing.items()]
+    return Finding(
+        WARNING,
+        Code.CONFIGS_OUTDATED,
+        f"an older release stored the Kafka configs of {name}, and ignored a part of them",
+        "it keeps compacted records that Kafka would delete",
+        "set its configs again with Kafka's tools, or set these policies; both delete such records",
+        magnetar("admin policies set", *changes, topic=name),
+        topic,
+    )
+
+
+def without_figures(first: str, count: int) -> Finding:
+    name = short_name(first)
+    others = f" and {counted(count - 1, 'other topic')}" if count > 1 else ""
+    return Finding(
+        NOTE,
+        Code.NOT_CHECKED,
+        f"{name}{others} could not be checked: not loaded, and no figures were stored at an unload",
+        "a backlog, or a failure to load, is not reported",
+        "examine each by its name; the console marks them as `figures incomplete`",
+        magnetar("doctor", name),
+        first,
+    )
+
+
+def unavailable(topic: str, reason: str) -> Finding:
+    return Finding(
+        CRITICAL,
+        Code.TOPIC_UNAVAILABLE,
+        f"{short_name(topic)} cannot be loaded: {reason}",
+        "its producers and consumers wait",
+        "start the servers that are down",
+        magnetar("admin bookies list"),
+        topic,
+    )

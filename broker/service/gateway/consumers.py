@@ -1,0 +1,210 @@
+"""The gateway's pull consumers.
+
+Each request to a topic's owner carries the caller's identity, so the owner applies the same
+permissions and limits as to a direct client. The objects here only cache the owners' addresses.
+They are dropped without closing, because closing would end the leases.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final, Generic, TypeVar
+
+from broker.service.gateway.ack_ids import AckIds, LeaseHolder
+from broker.service.gateway.values import (
+    DEFAULT_RECEIVE_BYTES,
+    Received,
+    ReceivedMessage,
+    ReceiveOptions,
+    check_count,
+)
+from magnetar.concurrency.together import all_done
+from magnetar.dead_letter_policy import DeadLetterPolicy
+from magnetar.enums import ConsumerType
+from magnetar.errors import (
+    EndOfTopic,
+    InvalidArgument,
+    SubscriptionNotFound,
+    TopicNotFound,
+)
+from magnetar.links.connection import Connections
+from magnetar.message import Message
+from magnetar.message_id import MessageId
+from magnetar.receiving.consumer_options import ConsumerOptions
+from magnetar.receiving.pull import PullConsumer
+from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
+from magnetar.topic import TopicName
+
+MESSAGE_OVERHEAD_BYTES: Final = 128
+"""About the size of a received message's ids and times."""
+
+Item = TypeVar("Item")
+
+
+class _Pool(Generic[Item]):
+    """Idle objects by key. Above `max_items`, those of the least recently used key are dropped."""
+
+    def __init__(self, max_items: int) -> None:
+        self._max_items = max_items
+        self._idle: OrderedDict[Hashable, list[Item]] = OrderedDict()
+        self._count = 0
+
+    def take(self, key: Hashable) -> Item | None:
+        if (items := self._idle.get(key)) is None:
+            return None
+        if len(items) == 1:
+            del self._idle[key]
+        self._count -= 1
+        return items.pop()
+
+    def put(self, key: Hashable, item: Item) -> None:
+        self._idle.setdefault(key, []).append(item)
+        self._idle.move_to_end(key)
+        self._count += 1
+        if self._count > self._max_items:
+            self._count -= len(self._idle.popitem(last=False)[1])
+
+
+class Consumers:
+    """Receives and settles messages on behalf of the current task's principal."""
+
+    def __init__(self, connections: Connections, cluster_id: str, max_consumers: int) -> None:
+        self._connections = connections
+        self._cluster_id = cluster_id
+        self._pullers: _Pool[PullConsumer] = _Pool(max_consumers)
+        self._logs: _Pool[PullLog] = _Pool(max_consumers)
+
+    async def receive(
+        self,
+        topic: TopicName,
+        subscription: str,
+        wanted: ReceiveOptions,
+        is_gone: Callable[[], bool],
+    ) -> Received:
+        """Lease messages. If `is_gone` says that the client has left, return them as unused."""
+        key = (
+            topic,
+            subscription,
+            replace(wanted, max_messages=0, max_bytes=0, wait_ms=0, lease_ms=0),
+        )
+        max_bytes = wanted.max_bytes or DEFAULT_RECEIVE_BYTES
+        count, lease_id = wanted.max_messages or 1, self._connections.random.randrange(1, 1 << 32)
+        messages = None
+        try:
+            # The owner serves one consumer's requests in turn, so concurrent ones need their own.
+            if (puller := self._pullers.take(key)) is not None:
+                puller._set_lease(lease_id, wanted.lease_ms)
+                # Create what was deleted before this request, but not what is deleted during it.
+                with suppress(SubscriptionNotFound, TopicNotFound, InvalidArgument):
+                    messages = await puller.pull(count, 0, max_bytes)
+            if puller is None or messages is None:
+                puller = await self._open(topic, subscription, wanted)
+                puller._set_lease(lease_id, wanted.lease_ms)
+            if messages is None or (not messages and wanted.wait_ms):
+                messages = await puller.pull(count, wanted.wait_ms, max_bytes)
+        except EndOfTopic:
+            return Received(end_of_topic=True)
+        holder = LeaseHolder(puller.consumer_name, lease_id)
+        ack_id_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
+        kept = [] if is_gone() else _first_that_fit(max_bytes, messages, ack_id_of)
+        if unused := messages[len(kept) :]:
+            await puller.give_back(unused)
+        self._pullers.put(key, puller)
+        return Received(kept)
+
+    async def settle(
+        self,
+        topic: TopicName,
+        subscription: str,
+        ack_ids: Sequence[str],
+        settlement_of: Callable[[list[MessageId]], Settlement],
+    ) -> None:
+        """Send a settlement for each partition and lease. If an id is invalid, send none."""
+        check_count("ack ids", len(ack_ids))
+        codec = AckIds(self._cluster_id, topic, subscription)
+        groups: dict[tuple[int, LeaseHolder], list[MessageId]] = {}
+        for holder, message_id in map(codec.decode, ack_ids):
+            groups.setdefault((message_id.partition, holder), []).append(message_id)
+        await all_done(
+            self._settle(
+                topic.base if partition < 0 else topic.base.with_partition(partition),
+                subscription,
+                holder.consumer_name,
+                replace(settlement_of(message_ids), lease_id=holder.lease_id),
+            )
+            for (partition, holder), message_ids in groups.items()
+        )
+
+    async def close(self) -> None:
+        await self._connections.close()
+
+    async def _open(
+        self, topic: TopicName, subscription: str, wanted: ReceiveOptions
+    ) -> PullConsumer:
+        connections, policy = self._connections, None
+        if wanted.max_deliveries:
+            policy = DeadLetterPolicy(wanted.max_deliveries, wanted.dead_letter_topic or None)
+        options = ConsumerOptions(
+            subscription,
+            wanted.consumer_type,
+            wanted.initial_position,
+            wanted.consumer_name or f"gateway-{connections.random.getrandbits(48):012x}",
+            dead_letter_policy=policy,
+            filter=wanted.filter,
+            tags=wanted.tags or "*",
+            fifo=wanted.fifo,
+        )
+        partitions = partial(connections.count_partitions, topic)
+        puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)
+        await puller.open(connections.clock.monotonic_s())
+        return puller
+
+    async def _settle(
+        self, partition: TopicName, subscription: str, consumer_name: str, settlement: Settlement
+    ) -> None:
+        key = partition, subscription, consumer_name
+        log = self._logs.take(key) or PullLog(
+            self._connections,
+            partition,
+            ConsumerOptions(subscription, ConsumerType.Shared, consumer_name=consumer_name),
+            0,
+            Subscribed(),
+        )
+        await log.settle(settlement)
+        self._logs.put(key, log)
+
+
+def _first_that_fit(
+    max_bytes: int, messages: Sequence[Message], ack_id_of: Callable[[MessageId], str]
+) -> list[ReceivedMessage]:
+    """Convert the first messages that fit, and at least one.
+
+    The owner counts stored bytes, which may be far fewer than those of decompressed messages.
+    """
+    kept: list[ReceivedMessage] = []
+    for message in messages:
+        message_id = message.message_id
+        one = ReceivedMessage(
+            ack_id_of(message_id),
+            str(message_id),
+            message.data,
+            message.partition_key,
+            message.ordering_key,
+            message.properties,
+            message.tag,
+            message.publish_timestamp,
+            message.event_timestamp,
+            message.redelivery_count,
+            message.priority,
+        )
+        texts = (one.ack_id, one.key, one.ordering_key, one.tag, *one.properties)
+        max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.payload)
+        max_bytes -= sum(len(text.encode()) for text in (*texts, *one.properties.values()) if text)
+        if kept and max_bytes < 0:
+            break
+        kept.append(one)
+    return kept

@@ -1,0 +1,266 @@
+"""The entry point for requests that any broker serves, shared by all protocol handlers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
+
+from broker.access.context import acting_as
+from broker.access.rules import CONSUME, PRODUCE, Resource
+from broker.api.requests import NotServing, Principal
+from broker.selector.message_filter import parse_filter
+from broker.service.broker import Broker
+from broker.service.gateway.consumers import Consumers
+from broker.service.gateway.producers import Producers
+from broker.service.gateway.values import (
+    DEFAULT_REDELIVERY_DELAY_MS,
+    MAX_UINT32,
+    Overloaded,
+    Published,
+    PublishRequest,
+    Received,
+    ReceiveOptions,
+)
+from broker.topic.state.subscription_name import check_name
+from broker.topic.subscriptions.subscription_options import dead_letter_name
+from magnetar.argument_range import check_range
+from magnetar.client import Client
+from magnetar.concurrency.waiters import Waiters
+from magnetar.dead_letter import short_reason
+from magnetar.errors import InvalidArgument, NotOwner, OperationTimeout
+from magnetar.links.connection import Connections
+from magnetar.message_id import MessageId
+from magnetar.receiving.pull_log import Settlement
+from magnetar.topic import TopicName
+
+DISCONNECT_CHECK_S: Final = 0.5
+
+
+class Gateway:
+    """Limits, times out and authorizes requests for topics that any broker may own.
+
+    `new_client` returns a client with the broker's own permissions. `connections` acts on behalf of
+    the current task's principal.
+    """
+
+    def __init__(
+        self,
+        broker: Broker,
+        cluster_id: str,
+        new_client: Callable[[], Client],
+        connections: Connections,
+    ) -> None:
+        self.broker = broker
+        self.limits = broker.settings.gateway
+        self.producers = Producers(new_client, broker.clock, self.limits)
+        self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
+        self._requests: set[GatewayRequest] = set()
+        self._request_ended = Waiters()
+        self._stopping = False
+        self._reading_bytes = 0
+        self.requests_total = self.failed_requests_total = 0
+
+    @asynccontextmanager
+    async def request(
+        self, principal: Principal, operation: str, topic: str, subscription: str = ""
+    ) -> AsyncIterator[GatewayRequest]:
+        """Authorize a request, and yield the object that runs it.
+
+        `operation` is PRODUCE or CONSUME. The body of the `async with` counts towards the timeout,
+        so a handler can read the rest of its request there.
+
+        Raises:
+            Overloaded: Too many requests are in progress, counted over all protocols.
+            NotServing: This broker is starting or stopping.
+            Unauthorized: The principal may not do the operation.
+            OperationTimeout: The request took too long, and its outcome is unknown.
+        """
+        self.requests_total += 1
+        try:
+            self._check_accepting()
+            async with asyncio.timeout(self.limits.timeout_s) as timeout:
+                name = TopicName.parse(topic)
+                request = GatewayRequest(self, principal, operation, name, subscription, timeout)
+                self._requests.add(request)
+                try:
+                    await self.broker.permit(principal, operation, request.resource)
+                    yield request
+                finally:
+                    self._requests.remove(request)
+                    self._request_ended.wake()
+        except Exception as error:
+            self.failed_requests_total += 1
+            if not isinstance(error, TimeoutError):
+                raise
+            raise OperationTimeout(
+                "this broker is stopping; the request may have taken effect; retry elsewhere"
+                if self._stopping
+                else f"the request for {topic} took over {self.limits.timeout_s:g} s (setting"
+                " gateway.timeout_s), and may still take effect; check the topic's backlog quota,"
+                " publish rate and bookies with `magnetar doctor`, and retry"
+            ) from None
+
+    @contextmanager
+    def reading(self, size_bytes: int) -> Iterator[None]:
+        """Reserve memory while a handler reads the body of a request. Raises Overloaded."""
+        if self._reading_bytes and self._reading_bytes + size_bytes > self.limits.pending_bytes:
+            raise Overloaded(
+                f"too many large requests are arriving ({self.limits.pending_bytes:,} bytes per"
+                " broker; setting gateway.pending_bytes); retry later, or use another broker"
+            )
+        self._reading_bytes += size_bytes
+        try:
+            yield
+        finally:
+            self._reading_bytes -= size_bytes
+
+    def _check_accepting(self) -> None:
+        if self._stopping or not self.broker.serving:
+            raise NotServing("this broker is starting or stopping; retry, or use another broker")
+        if len(self._requests) >= self.limits.max_requests:
+            raise Overloaded(
+                f"limit of requests reached ({self.limits.max_requests:,} per broker; setting"
+                " gateway.max_requests); retry later, or use another broker"
+            )
+
+    async def close(self, *, gracefully: bool) -> None:
+        """Refuse new requests and end the long polls. Give other requests a moment to finish."""
+        self._stopping = True
+        for request in self._requests:
+            grace_s = self.limits.stop_timeout_s if gracefully and not request.is_polling else 0
+            request.time_out_after(grace_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(2 * self.limits.stop_timeout_s):
+                while self._requests:
+                    await self._request_ended.wait()
+        await self.producers.close()
+        await self.consumers.close()
+
+
+class GatewayRequest:
+    """One authorized request. Its methods raise the errors of the SDK's producer and puller."""
+
+    def __init__(
+        self,
+        gateway: Gateway,
+        principal: Principal,
+        operation: str,
+        topic: TopicName,
+        subscription: str,
+        timeout: asyncio.Timeout,
+    ) -> None:
+        self._gateway = gateway
+        self._broker = gateway.broker
+        self._principal = principal
+        self._operation = operation
+        self._topic = topic
+        self._subscription = subscription
+        self._timeout = timeout
+        self.resource = Resource.of(topic, subscription)
+        self.is_polling = False
+        self._next_check: asyncio.TimerHandle | None = None
+
+    def time_out_after(self, seconds: float) -> None:
+        if not self._timeout.expired():
+            self._timeout.reschedule(asyncio.get_running_loop().time() + seconds)
+
+    async def publish(self, request: PublishRequest) -> list[Published]:
+        """Publish messages in their order, and wait until all are durable."""
+        assert self._operation == PRODUCE
+        if standby := await self._broker.standby(self._topic.full):
+            raise NotOwner(f"{self._topic.full}: {standby}")
+        policies = await self._broker.resolver.resolve(self._topic)
+        return await self._gateway.producers.publish(self._topic, policies, request)
+
+    async def receive(
+        self, wanted: ReceiveOptions, is_gone: Callable[[], bool] | None = None
+    ) -> Received:
+        """Lease messages. If a disconnect does not cancel the handler, `is_gone` must report it."""
+        assert self._operation == CONSUME
+        # The owner checks these too, but only after the lookup has created a missing topic.
+        check_name("a subscription name", self._subscription)
+        parse_filter(wanted.tags, wanted.filter)
+        self._check_lease(wanted.lease_ms)
+        if wanted.fifo:
+            self._broker.check_fifo_is_supported()
+        if wanted.dead_letter_topic:
+            target = Resource.of(dead_letter_name(wanted.dead_letter_topic))
+            await self._broker.permit(self._principal, PRODUCE, target)
+            if target.topic == self.resource.topic:
+                raise InvalidArgument(f"{target} cannot be its own dead-letter topic; name another")
+        self.is_polling = wanted.wait_ms > 0
+        self.time_out_after(self._gateway.limits.timeout_s + wanted.wait_ms / 1000)
+        receiving = self._gateway.consumers.receive(
+            self._topic, self._subscription, wanted, is_gone or (lambda: False)
+        )
+        if is_gone is not None:
+            self._end_if_gone(is_gone)
+        try:
+            with acting_as(self._principal):
+                return await self._broker.while_permitted(
+                    self._principal, CONSUME, self.resource, receiving
+                )
+        finally:
+            if self._next_check is not None:
+                self._next_check.cancel()
+
+    def _end_if_gone(self, is_gone: Callable[[], bool]) -> None:
+        if is_gone():
+            self.time_out_after(0)
+        else:
+            loop = asyncio.get_running_loop()
+            self._next_check = loop.call_later(DISCONNECT_CHECK_S, self._end_if_gone, is_gone)
+
+    async def acknowledge(self, ack_ids: Sequence[str]) -> None:
+        """Acknowledge messages, and wait until this is durable."""
+        await self._settle(ack_ids, lambda ids: Settlement(acknowledge=ids))
+
+    async def negative_acknowledge(
+        self, ack_ids: Sequence[str], delay_ms: int | None, reason: str
+    ) -> None:
+        """Count a failure for messages that are still leased, and redeliver them after a delay."""
+        delay = DEFAULT_REDELIVERY_DELAY_MS if delay_ms is None else delay_ms
+        check_range("the delay in milliseconds", delay, 0, MAX_UINT32)
+        await self._settle(
+            ack_ids, lambda ids: Settlement(negative={delay: ids}, reason=short_reason(reason))
+        )
+
+    async def fail_leased(self, ack_ids: Sequence[str], delay_ms: int | None, reason: str) -> None:
+        """Like `negative_acknowledge`, but raise InvalidArgument if a lease has ended.
+
+        A delay of None dead-letters the messages now.
+        """
+        check_range("the delay in milliseconds", delay_ms or 0, 0, MAX_UINT32)
+        await self._settle(
+            ack_ids,
+            lambda ids: Settlement(
+                extend=ids,  # it fails without the leases
+                negative={delay_ms or 0: ids},
+                reason=short_reason(reason),
+                is_final=delay_ms is None,
+            ),
+        )
+
+    async def give_back(self, ack_ids: Sequence[str]) -> None:
+        """Redeliver messages that are still leased, without counting a failure."""
+        await self._settle(ack_ids, lambda ids: Settlement(unused=ids))
+
+    async def extend_lease(self, ack_ids: Sequence[str], lease_ms: int) -> None:
+        """Restart the leases of messages. A lease of 0 means the default."""
+        self._check_lease(lease_ms)
+        await self._settle(ack_ids, lambda ids: Settlement(extend=ids, lease_ms=lease_ms))
+
+    def _check_lease(self, lease_ms: int) -> None:
+        max_ms = round(self._broker.settings.limits.pull.longest_lease_s * 1000)
+        check_range("the lease in milliseconds", lease_ms, 0, max_ms)
+
+    async def _settle(
+        self, ack_ids: Sequence[str], settlement_of: Callable[[list[MessageId]], Settlement]
+    ) -> None:
+        assert self._operation == CONSUME
+        with acting_as(self._principal):
+            await self._gateway.consumers.settle(
+                self._topic, self._subscription, ack_ids, settlement_of
+            )

@@ -1,0 +1,323 @@
+"""The gateway's producers.
+
+All unnamed requests for a topic share one producer, so their messages share batches. The producers
+have the broker's own permissions: the gateway authorizes each request before it gets here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from broker.service.gateway.values import Overloaded, PartlyStored, Published, PublishRequest
+from broker.settings import GatewayLimits
+from magnetar.client import Client
+from magnetar.entry import Codec
+from magnetar.errors import (
+    BacklogQuotaExceeded,
+    InvalidArgument,
+    MagnetarError,
+    MessageTooLarge,
+    NotSupported,
+    ProducerFenced,
+)
+from magnetar.outgoing_message import OutgoingMessage
+from magnetar.runtime.clock import Clock
+from magnetar.sending.batch import OVERHEAD_BYTES, Batch
+from magnetar.sending.partitioned_producer import AnyProducer
+from magnetar.sending.send_options import options_of
+from magnetar.sending.ticket import Ticket
+from magnetar.topic import TopicName
+from tenants.policies import TopicPolicies
+
+FENCED_ATTEMPTS: Final = 3
+"""A named producer is fenced whenever its client has used another broker in between."""
+MAX_FRAMING_BYTES: Final = 4_096
+"""More than a batch adds to its only message, including the longest producer name."""
+GENERATED_NAME: Final = "~" * 32
+"""As long as any producer name that a broker generates."""
+TOPIC_SHARE: Final = 8
+"""One topic may use `pending_bytes` divided by this, so a blocked topic leaves room for others."""
+
+
+@dataclass(slots=True)
+class _Slot:
+    """The producer for one topic and producer name."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    producer: AnyProducer | None = None
+    max_message_bytes: int = 0
+    """The topic's policy when the producer was opened."""
+    next_sequence_id: int = 0
+    requests: int = 0
+    last_used_s: float = 0.0
+
+    @property
+    def is_idle(self) -> bool:
+        return not self.requests and (self.producer is None or not self.producer.pending_bytes)
+
+
+class Producers:
+    """Opens producers on demand, and closes them when they are idle."""
+
+    def __init__(
+        self, new_client: Callable[[], Client], clock: Clock, limits: GatewayLimits
+    ) -> None:
+        self._new_client = new_client
+        self._clock = clock
+        self._limits = limits
+        self._client: Client | None = None
+        self._slots: dict[tuple[str, str], _Slot] = {}
+        self._sweeping: asyncio.Task[None] | None = None
+        self._closing: set[asyncio.Task[None]] = set()
+        self.pending_bytes = 0
+        """The size of the messages that wait for a producer or for their receipts."""
+        self._pending_by_topic: Counter[str] = Counter()
+
+    async def publish(
+        self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
+    ) -> list[Published]:
+        """Publish the messages, and wait until all are durable. If one is invalid, send none."""
+        if request.producer_name and not policies.deduplication:
+            raise NotSupported(
+                f"{topic.full} cannot recognise a retry, because its policy deduplication is off;"
+                " turn it on, or publish without a producer name"
+            )
+        sizes = self._checked_sizes(topic, policies, request)
+        with self._slot(topic, request.producer_name) as slot:
+            for _ in range(FENCED_ATTEMPTS - 1 if request.producer_name else 0):
+                with suppress(ProducerFenced):
+                    return await self._attempt(slot, topic, policies, request, sizes)
+            return await self._attempt(slot, topic, policies, request, sizes)
+
+    async def close(self) -> None:
+        """Close all producers. Messages that are still pending may or may not be stored."""
+        tasks = [*self._closing, *filter(None, [self._sweeping])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._slots.clear()
+        client, self._client = self._client, None
+        if client is not None:
+            with suppress(MagnetarError, TimeoutError):
+                async with asyncio.timeout(self._limits.stop_timeout_s):
+                    await client.close()
+
+    # --- sending
+
+    async def _attempt(
+        self,
+        slot: _Slot,
+        topic: TopicName,
+        policies: TopicPolicies,
+        request: PublishRequest,
+        sizes: Sequence[int],
+    ) -> list[Published]:
+        async with AsyncExitStack() as locked:
+            with self._reserved(topic.full, sum(sizes)):
+                await locked.enter_async_context(slot.lock)
+                producer = await self._producer(slot, topic, policies, request)
+            # A named request keeps the lock, or its own retry would fence its producer.
+            if not request.producer_name:
+                await locked.aclose()
+            return await self._send(slot, producer, request, sizes)
+
+    def _checked_sizes(
+        self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
+    ) -> list[int]:
+        """Return the queue space of each message. Raise the error that the topic would return.
+
+        The topic refuses a whole batch, which may also hold the messages of other callers.
+        """
+        sizes = []
+        for index, message in enumerate(request.messages):
+            try:
+                sizes.append(self._checked_size(topic, policies, request, message))
+            except (InvalidArgument, NotSupported) as error:
+                if len(request.messages) == 1:
+                    raise
+                raise type(error)(f"messages[{index}]: {error}; nothing was stored") from None
+        return sizes
+
+    def _checked_size(
+        self,
+        topic: TopicName,
+        policies: TopicPolicies,
+        request: PublishRequest,
+        message: OutgoingMessage,
+    ) -> int:
+        options = options_of(
+            self._clock,
+            message.properties,
+            message.partition_key,
+            message.ordering_key,
+            message.event_timestamp,
+            message.deliver_at,
+            message.deliver_after,
+            message.tag,
+            message.time_to_live,
+            message.priority,
+        )
+        if options.deliver_at_ms is not None and not topic.persistent:
+            raise NotSupported(
+                f"{topic.full} is not persistent, so it cannot delay messages; use a persistent"
+                " topic"
+            )
+        size = stored = len(message.content) + options.size_bytes
+        max_bytes = policies.max_message_size_bytes
+        if max_bytes - MAX_FRAMING_BYTES < size <= max_bytes:
+            batch = Batch(0, 0.0)
+            batch.payloads, batch.options = [message.content], [(0, options)]
+            name = request.producer_name or GENERATED_NAME
+            stored = len(batch.encode(name, Codec.NONE, self._clock, counts_delays=True))
+        if stored > max_bytes:
+            raise MessageTooLarge(
+                f"the message is too large: it takes {stored:,} bytes; the topic accepts"
+                f" {max_bytes:,} (policy max_message_size_bytes)"
+            )
+        return size + OVERHEAD_BYTES
+
+    @contextmanager
+    def _reserved(self, topic: str, size_bytes: int) -> Iterator[None]:
+        limit, of_topic = self._limits.pending_bytes, self._pending_by_topic[topic]
+        if of_topic and of_topic + size_bytes > limit // TOPIC_SHARE:
+            raise Overloaded(
+                f"{of_topic:,} bytes already wait to be stored in {topic}, which may be limited by"
+                " a publish rate or a backlog quota; retry later"
+            )
+        if self.pending_bytes and self.pending_bytes + size_bytes > limit:
+            raise Overloaded(
+                f"too many messages wait to be stored ({limit:,} bytes per broker; setting"
+                " gateway.pending_bytes); retry later, or use another broker"
+            )
+        self._add_pending(topic, size_bytes)
+        try:
+            yield
+        finally:
+            self._add_pending(topic, -size_bytes)
+
+    def _add_pending(self, topic: str, size_bytes: int) -> None:
+        self.pending_bytes += size_bytes
+        self._pending_by_topic[topic] += size_bytes
+        if not self._pending_by_topic[topic]:
+            del self._pending_by_topic[topic]
+
+    async def _send(
+        self, slot: _Slot, producer: AnyProducer, request: PublishRequest, sizes: Sequence[int]
+    ) -> list[Published]:
+        topic = producer.topic
+        first = request.sequence_id
+        stored_before = {} if first is None else producer._last_sequence_ids
+        tickets: list[Ticket] = []
+        failure: MagnetarError | None = None
+        try:
+            for index, (message, size) in enumerate(zip(request.messages, sizes, strict=True)):
+                if first is not None:
+                    message = message._replace(sequence_id=first + index)
+                    slot.next_sequence_id = first + index + 1
+                tickets.append(producer.send(**message._asdict()))
+                self._add_pending(topic, size)
+                tickets[-1].add_done_callback(partial(self._settled, topic, size))
+        except MagnetarError as error:
+            failure = error
+        results: dict[int, Published] = {}
+        for index, ticket in enumerate(tickets):
+            try:
+                found = await ticket
+            except MagnetarError as error:
+                failure = failure or error
+                continue
+            duplicate = first is not None and first + index <= stored_before.get(
+                found.partition, -1
+            )
+            results[index] = Published("" if found.entry_id < 0 else str(found), duplicate)
+        if failure is None:
+            return [*results.values()]
+        if slot.producer is producer and not isinstance(failure, BacklogQuotaExceeded):
+            self._close_producer(slot)
+        if results:
+            kind = PartlyStored if isinstance(failure, InvalidArgument) else type(failure)
+            raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
+        raise failure
+
+    def _settled(self, topic: str, size_bytes: int, ticket: Ticket) -> None:
+        self._add_pending(topic, -size_bytes)
+        if ticket.error is not None:
+            with suppress(MagnetarError):
+                ticket.result()  # or the producer keeps the error for a caller that may be gone
+
+    # --- the pool
+
+    @contextmanager
+    def _slot(self, topic: TopicName, producer_name: str) -> Iterator[_Slot]:
+        key = topic.full, producer_name
+        slot = self._slots.pop(key, None) or self._new_slot()
+        self._slots[key] = slot  # the least recently used comes first
+        slot.requests += 1
+        if self._sweeping is None or self._sweeping.done():
+            self._sweeping = asyncio.create_task(self._sweep(), name="gateway's idle producers")
+        try:
+            yield slot
+        finally:
+            slot.requests -= 1
+            slot.last_used_s = self._clock.monotonic_s()
+
+    def _new_slot(self) -> _Slot:
+        if len(self._slots) >= self._limits.max_producers:
+            idle = next((key for key, slot in self._slots.items() if slot.is_idle), None)
+            if idle is None:
+                raise Overloaded(
+                    f"limit of producers reached ({self._limits.max_producers:,} per broker;"
+                    " setting gateway.max_producers); retry later, or use another broker"
+                )
+            self._close_producer(self._slots.pop(idle))
+        return _Slot()
+
+    async def _producer(
+        self, slot: _Slot, topic: TopicName, policies: TopicPolicies, request: PublishRequest
+    ) -> AnyProducer:
+        """Return the slot's producer, or a new one. The caller holds the slot's lock."""
+        first = request.sequence_id
+        if slot.producer is not None and (
+            slot.producer.closed
+            or slot.max_message_bytes != policies.max_message_size_bytes
+            or (first is not None and first < slot.next_sequence_id)  # only a new one can resend
+        ):
+            self._close_producer(slot)
+        if slot.producer is None:
+            self._client = self._client or self._new_client()
+            slot.producer = await self._client.create_producer(
+                topic.full,
+                request.producer_name,
+                send_timeout_millis=round(self._limits.timeout_s * 1000),
+                max_pending_bytes=1 << 62,  # `_reserved` checks the space for a whole request
+            )
+            slot.max_message_bytes, slot.next_sequence_id = policies.max_message_size_bytes, 0
+        return slot.producer
+
+    def _close_producer(self, slot: _Slot) -> None:
+        """Close the slot's producer in the background, after its pending messages."""
+        producer, slot.producer = slot.producer, None
+        if producer is not None:
+            task = asyncio.create_task(_close(producer), name="gateway: close a producer")
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)
+
+    async def _sweep(self) -> None:
+        idle_s = self._limits.producer_idle_s
+        while self._slots:
+            await self._clock.sleep(idle_s / 2)
+            used_before_s = self._clock.monotonic_s() - idle_s
+            for key, slot in list(self._slots.items()):
+                if slot.last_used_s <= used_before_s and slot.is_idle:
+                    self._close_producer(self._slots.pop(key))
+
+
+async def _close(producer: AnyProducer) -> None:
+    with suppress(MagnetarError):
+        await producer.close()

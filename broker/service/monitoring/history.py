@@ -1,0 +1,108 @@
+"""Samples a broker's rates, latency, backlog and storage, and keeps the last hour in memory."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from operator import add, sub
+from typing import Final, NamedTuple
+
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.service.monitoring.inventory import TopicInventory
+from broker.topic.meters import Meters
+from magnetar.runtime.clock import Clock, yield_to_loop
+from serverlib.histogram import SECONDS
+
+INTERVAL_MS: Final = 5_000
+KEPT_MS: Final = 3_600_000
+TOPICS_PER_TURN: Final = 200
+"""The number of topics to measure before yielding to the event loop."""
+_NO_COUNTS: Final = (0,) * (len(SECONDS) + 3)
+
+
+class BrokerSample(NamedTuple):
+    """The figures of one interval. Backlog and storage include the inventory's unloaded topics."""
+
+    time_ms: int
+    """The end of the interval. It is a multiple of `INTERVAL_MS`, so that brokers' samples add."""
+    incoming_per_second: float = 0.0
+    outgoing_per_second: float = 0.0
+    backlog_messages: int = 0
+    storage_bytes: int = 0
+    topics: int = 0
+    publish_latencies: tuple[int, ...] = ()
+    """The number of batches in each bucket of `serverlib.histogram.SECONDS`."""
+
+
+class BrokerHistory:
+    def __init__(self, registry: TopicRegistry, inventory: TopicInventory, clock: Clock) -> None:
+        self._registry = registry
+        self._inventory = inventory
+        self._clock = clock
+        self._samples: deque[BrokerSample] = deque(maxlen=KEPT_MS // INTERVAL_MS)
+        self._counts: dict[Meters, tuple[int, ...]] = {}
+        self._sampled_s = clock.monotonic_s()
+
+    def since(self, time_ms: int) -> list[BrokerSample]:
+        return [one for one in self._samples if one.time_ms > time_ms]
+
+    async def run(self) -> None:
+        """Take samples until cancelled."""
+        while True:
+            half_ms = INTERVAL_MS // 2  # a timer that ends early must not cause a second sample
+            wait_ms = INTERVAL_MS + half_ms - (self._clock.wall_ms() + half_ms) % INTERVAL_MS
+            await self._clock.sleep(wait_ms / 1000)
+            await self.sample()
+
+    async def sample(self) -> None:
+        time_ms = round(self._clock.wall_ms() / INTERVAL_MS) * INTERVAL_MS
+        topics, backlog, size_bytes = self._registry.all(), 0, 0
+        for name, state in self._inventory.unloaded():
+            if self._registry.get(name) is None:
+                backlog += state.backlog_messages
+                size_bytes += state.size_bytes
+        for number, topic in enumerate(topics, 1):
+            backlog += sum(one.backlog_messages for one in topic.state.subscriptions.values())
+            size_bytes += topic.log.managed.size_bytes
+            if number % TOPICS_PER_TURN == 0:
+                await yield_to_loop()
+        incoming, outgoing, *latencies = self._counted({one.meters for one in topics})
+        now_s = self._clock.monotonic_s()
+        elapsed_s, self._sampled_s = max(now_s - self._sampled_s, 1.0), now_s
+        rates = incoming / elapsed_s, outgoing / elapsed_s
+        self._samples.append(
+            BrokerSample(time_ms, *rates, backlog, size_bytes, len(topics), tuple(latencies))
+        )
+
+    def _counted(self, in_use: set[Meters]) -> tuple[int, ...]:
+        """Return the growth of the counters since the last sample, also of unloaded topics."""
+        before, self._counts, total = self._counts, {}, _NO_COUNTS
+        for meters in in_use | before.keys():
+            counts = (
+                meters.incoming.messages,
+                meters.outgoing.messages,
+                *meters.publish_seconds.counts,
+            )
+            total = tuple(map(add, total, map(sub, counts, before.get(meters, _NO_COUNTS))))
+            if meters in in_use:
+                self._counts[meters] = counts
+        return total
+
+
+def sum_of_brokers(histories: Iterable[Iterable[BrokerSample]]) -> list[BrokerSample]:
+    """Add the samples of several brokers, and return them in the order of time."""
+    summed: dict[int, BrokerSample] = {}
+    for history in histories:
+        for one in {sample.time_ms: sample for sample in history}.values():
+            if (other := summed.get(one.time_ms)) is not None:
+                one = BrokerSample(
+                    one.time_ms,
+                    one.incoming_per_second + other.incoming_per_second,
+                    one.outgoing_per_second + other.outgoing_per_second,
+                    one.backlog_messages + other.backlog_messages,
+                    one.storage_bytes + other.storage_bytes,
+                    one.topics + other.topics,
+                    tuple(map(add, one.publish_latencies, other.publish_latencies)),
+                )
+            summed[one.time_ms] = one
+    return sorted(summed.values())

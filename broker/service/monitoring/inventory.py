@@ -1,0 +1,271 @@
+"""Follows the records of this broker's share of the cluster's topics, without loading them.
+
+Hashing assigns each topic, with all its partitions, to one broker. That broker watches the topic's
+record, and reports the topic's size and backlogs while it is unloaded. The watches form a tree:
+
+    the list of tenants ─▶ tenants ─▶ namespaces ─▶ topics ─▶ partitions
+
+A node is read again when its watch fires. Reads are paced, so a cluster at rest causes none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from broker.cluster.ownership.ownership import preferred
+from magnetar.errors import MagnetarError, MetadataError, NotFound
+from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerDirectory
+from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from metadata.store import Cancel, MetadataStore
+from metadata.tenants import NamespaceRepository, TenantRepository
+from metadata.topic_generations import TopicGenerations
+from metadata.topics import TopicRepository
+from metadata.unloaded_state import UnloadedState
+
+READS_AT_ONCE: Final = 32
+NAMES_PER_TURN: Final = 500
+"""The number of names to hash before yielding to the event loop."""
+LISTING_PAUSE_FACTOR: Final = 20
+"""After listing a namespace, the next listing waits this many times as long as that one took."""
+RELIST_S: Final = 600.0
+"""The longest time between two listings of a namespace, in case a notification was lost."""
+RETRY_S: Final = 1.0
+BUSY_PAUSE_S: Final = 2.0
+"""The pause between reads while the broker has more urgent work, such as a takeover."""
+SETTLE_S: Final = 0.25
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class InventoryTopic:
+    """A topic or partition. `unloaded` is None if it is loaded, or its figures are unknown."""
+
+    name: str
+    partitions: int = 0
+    unloaded: UnloadedState | None = None
+
+
+@dataclass(eq=False, slots=True)
+class _Node:
+    name: str
+    watch: Callable[[Callable[[], None]], Cancel]
+    read: Callable[[_Node], Awaitable[None]]
+    children: dict[str, _Node] = field(default_factory=dict)
+    cancel: Cancel | None = None
+    removed: bool = False
+    timer: asyncio.TimerHandle | None = None
+    not_before_s: float = 0.0
+
+
+class TopicInventory:
+    def __init__(
+        self,
+        store: MetadataStore,
+        directory: BrokerDirectory,
+        broker_id: str,
+        clock: Clock,
+        reads_per_second: float,
+        is_busy: Callable[[], bool],
+    ) -> None:
+        self._tenants = TenantRepository(store)
+        self._namespaces = NamespaceRepository(store)
+        self._generations = TopicGenerations(store)
+        self._topics = TopicRepository(store)
+        self._records = PartitionedTopicRepository(store)
+        self._directory = directory
+        self._broker_id = broker_id
+        self._clock = clock
+        self._reads_per_second = reads_per_second
+        self._is_busy = is_busy
+        self._root = _Node("", self._tenants.watch_list, self._read_tenants)
+        self._unwatched: dict[_Node, None] = {}
+        self._stale: dict[_Node, None] = {}
+        self._unread: set[_Node] = set()
+        self._work = asyncio.Event()
+        self._settled = asyncio.Event()
+        self._settled.set()
+        self._brokers: tuple[object, ...] = ()
+        self._known: dict[str, InventoryTopic] = {}
+
+    @property
+    def complete(self) -> bool:
+        """Whether every record has been read at least once."""
+        return not self._unread
+
+    def topics(self) -> list[InventoryTopic]:
+        return list(self._known.values())
+
+    def unloaded(self) -> Iterator[tuple[str, UnloadedState]]:
+        """Yield the name and state of each unloaded topic or partition."""
+        return ((one.name, one.unloaded) for one in self._known.values() if one.unloaded)
+
+    async def settle(self) -> None:
+        """Wait briefly for the reads that are due, so that a recent change is included."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_S):
+                await self._settled.wait()
+
+    async def run(self) -> None:
+        """Follow the metadata until cancelled."""
+        stop_following = self._directory.on_change(self._brokers_changed)
+        self._brokers_changed()
+        self._add(self._root)
+        try:
+            while True:
+                await self._work.wait()
+                await self._read_some()
+                # A watch fires when it is set. The pause lets it do so before the first read.
+                for node in [*islice(self._unwatched, READS_AT_ONCE)]:
+                    del self._unwatched[node]
+                    node.cancel = node.watch(partial(self._changed, node))
+                    self._stale[node] = None
+                if self._stale and self._is_busy():
+                    await self._clock.sleep(BUSY_PAUSE_S)
+                elif self._stale:
+                    await self._clock.sleep(
+                        min(len(self._stale), READS_AT_ONCE) / self._reads_per_second
+                    )
+                else:
+                    self._work.clear()
+                    self._settled.set()
+        finally:
+            stop_following()
+            self._remove(self._root)
+
+    async def _read_some(self) -> None:
+        some = [*islice(self._stale, READS_AT_ONCE)]
+        for node in some:
+            del self._stale[node]
+        await asyncio.gather(*map(self._read, some))
+
+    async def _read(self, node: _Node) -> None:
+        try:
+            await node.read(node)
+        except MetadataError:
+            self._read_after(node, RETRY_S)
+            return
+        except MagnetarError as error:
+            _log.warning("%s is missing from the lists of topics: %s", node.name, error)
+        self._unread.discard(node)
+
+    def _changed(self, node: _Node) -> None:
+        if (wait_s := node.not_before_s - self._clock.monotonic_s()) > 0:
+            self._read_after(node, wait_s)
+        else:
+            self._enqueue(self._stale, node)
+
+    def _read_after(self, node: _Node, wait_s: float) -> None:
+        if node.timer is not None:
+            node.timer.cancel()
+        if not node.removed:
+            loop = asyncio.get_running_loop()
+            node.timer = loop.call_later(wait_s, self._enqueue, self._stale, node)
+
+    def _enqueue(self, queue: dict[_Node, None], node: _Node) -> None:
+        queue[node] = None
+        self._work.set()
+        self._settled.clear()
+
+    def _brokers_changed(self) -> None:
+        brokers = tuple((one.broker_id, one.draining, one.level) for one in self._directory.all())
+        if brokers != self._brokers:
+            self._brokers = brokers
+            for tenant in self._root.children.values():
+                for namespace in tenant.children.values():
+                    self._changed(namespace)
+
+    # --- the tree
+
+    def _add(self, node: _Node) -> None:
+        self._unread.add(node)
+        self._enqueue(self._unwatched, node)
+
+    def _remove(self, node: _Node) -> None:
+        node.removed = True
+        for child in node.children.values():
+            self._remove(child)
+        if node.cancel is not None:
+            node.cancel()
+        if node.timer is not None:
+            node.timer.cancel()
+        self._unwatched.pop(node, None)
+        self._stale.pop(node, None)
+        self._unread.discard(node)
+        self._known.pop(node.name, None)
+
+    def _set_children(
+        self, node: _Node, names: Collection[str], make: Callable[[str], _Node]
+    ) -> None:
+        if node.removed:
+            return
+        for name in node.children.keys() - names:
+            self._remove(node.children.pop(name))
+        for name in names:
+            if name not in node.children:
+                node.children[name] = make(name)
+                self._add(node.children[name])
+
+    async def _read_tenants(self, root: _Node) -> None:
+        def tenant(name: str) -> _Node:
+            return _Node(name, partial(self._tenants.watch, name), self._read_namespaces)
+
+        self._set_children(root, await self._tenants.list(), tenant)
+
+    async def _read_namespaces(self, tenant: _Node) -> None:
+        def namespace(name: str) -> _Node:
+            watch = partial(self._generations.watch, tenant.name, name)
+            return _Node(f"{tenant.name}/{name}", watch, self._read_topics)
+
+        self._set_children(tenant, await self._namespaces.list(tenant.name), namespace)
+
+    async def _read_topics(self, namespace: _Node) -> None:
+        begun_s = self._clock.monotonic_s()
+        names = await self._topics.list(*namespace.name.split("/"))
+        listed, mine = {*names}, []
+        for number, name in enumerate(names, 1):
+            if name.rpartition("-partition-")[0] not in listed or _is_whole_topic(name):
+                chosen = preferred(name, self._directory.all())
+                if chosen is not None and chosen.broker_id == self._broker_id:
+                    mine.append(name)
+            if number % NAMES_PER_TURN == 0:
+                await yield_to_loop()
+        self._set_children(namespace, mine, self._topic_node)
+        now_s = self._clock.monotonic_s()
+        namespace.not_before_s = now_s + min((now_s - begun_s) * LISTING_PAUSE_FACTOR, RELIST_S)
+        self._read_after(namespace, RELIST_S)
+
+    def _topic_node(self, name: str) -> _Node:
+        return _Node(name, partial(self._topics.watch, name), self._read_topic)
+
+    async def _read_topic(self, node: _Node) -> None:
+        try:
+            record = await self._records.read(node.name)
+        except NotFound:
+            record = None
+        if node.removed:
+            return
+        partitions = 0
+        if record is None or record.deleting:
+            self._known.pop(node.name, None)
+        elif isinstance(record, PartitionedTopicRecord):
+            partitions = record.partitions
+            self._known[node.name] = InventoryTopic(node.name, partitions)
+        else:
+            unloaded = record.unloaded if record.owner else UnloadedState(0)
+            self._known[node.name] = InventoryTopic(node.name, 0, unloaded)
+        names = [f"{node.name}-partition-{number}" for number in range(partitions)]
+        self._set_children(node, names, self._topic_node)
+
+
+def _is_whole_topic(name: str) -> bool:
+    return TopicName.parse(name).partition < 0

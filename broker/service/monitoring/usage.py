@@ -1,0 +1,101 @@
+"""One row of figures for each topic, cheap enough to compute for all topics of a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from broker.service.monitoring.inventory import InventoryTopic
+from broker.topic.topic import Topic
+from magnetar.admin.topic_values import ReplicationStats
+from magnetar.dead_letter import REDRIVE
+
+
+class TopicUsage(NamedTuple):
+    name: str
+    partitions: int = 0
+    loaded: bool = False
+    known: bool = True
+    """False if figures are missing: the topic is loaded elsewhere, or was not unloaded cleanly."""
+    storage_bytes: int = 0
+    backlog_messages: int = 0
+    """The sum over all subscriptions."""
+    dead_letters: int = 0
+    """The dead letters in this topic that wait for a redrive. They count as backlog too."""
+    subscriptions: int = 0
+    consumers: int = 0
+    scheduled_messages: int = 0
+    incoming_per_second: float = 0.0
+    outgoing_per_second: float = 0.0
+    replication: tuple[ReplicationStats, ...] = ()
+
+
+def usage_of_loaded(topic: Topic, now_s: float) -> TopicUsage:
+    subscriptions = topic.state.subscriptions
+    redrive = subscriptions.get(REDRIVE)
+    return TopicUsage(
+        topic.name,
+        loaded=True,
+        storage_bytes=topic.log.managed.size_bytes,
+        backlog_messages=sum(one.backlog_messages for one in subscriptions.values()),
+        dead_letters=0 if redrive is None else redrive.backlog_messages,
+        subscriptions=len(subscriptions),
+        consumers=sum(len(one.consumers) for one in subscriptions.values()),
+        scheduled_messages=topic.schedule.count,
+        incoming_per_second=topic.publishing.traffic.read(now_s).messages_per_second,
+        outgoing_per_second=sum(
+            one.dispatcher.traffic.read(now_s).messages_per_second for one in topic.subscriptions()
+        ),
+        replication=topic.replication.peers() if topic.policies.replication_clusters else (),
+    )
+
+
+def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
+    if (state := topic.unloaded) is None:
+        return TopicUsage(topic.name, topic.partitions, known=topic.partitions > 0)
+    return TopicUsage(
+        topic.name,
+        storage_bytes=state.size_bytes,
+        backlog_messages=state.backlog_messages,
+        dead_letters=sum(one.messages for one in state.backlogs if one.subscription == REDRIVE),
+        subscriptions=state.subscriptions,
+    )
+
+
+def base_name(name: str) -> str:
+    """Return a full topic name without its partition suffix, faster than `TopicName.base`."""
+    base, mark, number = name.rpartition("-partition-")
+    return base if mark and number.isdigit() and name.startswith("persistent:") else name
+
+
+def whole_topics(rows: Iterable[TopicUsage]) -> list[TopicUsage]:
+    """Merge the rows of all brokers into one row for each topic, summing its partitions."""
+    current: dict[str, TopicUsage] = {}
+    for row in rows:
+        if row.loaded or row.name not in current:
+            current[row.name] = row
+    merged: dict[str, TopicUsage] = {}
+    for row in current.values():
+        name = base_name(row.name)
+        if name in merged or name != row.name:
+            row = _sum(merged.get(name) or TopicUsage(name), row)
+        merged[name] = row
+    return list(merged.values())
+
+
+def _sum(one: TopicUsage, other: TopicUsage) -> TopicUsage:
+    return TopicUsage(
+        one.name,
+        max(one.partitions, other.partitions),
+        one.loaded or other.loaded,
+        one.known and other.known,
+        one.storage_bytes + other.storage_bytes,
+        one.backlog_messages + other.backlog_messages,
+        one.dead_letters + other.dead_letters,
+        max(one.subscriptions, other.subscriptions),
+        max(one.consumers, other.consumers),
+        one.scheduled_messages + other.scheduled_messages,
+        one.incoming_per_second + other.incoming_per_second,
+        one.outgoing_per_second + other.outgoing_per_second,
+        one.replication + other.replication,
+    )

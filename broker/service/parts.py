@@ -1,0 +1,393 @@
+"""Creates the components of a broker and connects them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+
+from broker.access.control import AccessControl
+from broker.access.reauthorization import Reauthorizer
+from broker.access.rules import PRODUCE, Resource
+from broker.api.requests import OnEnded, Principal
+from broker.api.transactions import Step
+from broker.cluster.balance.arrivals import Arrivals
+from broker.cluster.balance.balancer import Balancer
+from broker.cluster.balance.peer import delegate_takeover
+from broker.cluster.catalog.epoch_progress import EpochProgress
+from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
+from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.cluster.catalog.topic_deletion import TopicDeletion
+from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
+from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
+from broker.cluster.catalog.topic_watches import TopicWatches
+from broker.cluster.leaders import Leaders
+from broker.cluster.links.link import LinkContext
+from broker.cluster.links.server import LinkServer
+from broker.cluster.links.session import Respond, Stream
+from broker.cluster.maintenance import Maintenance, SessionGate
+from broker.cluster.ownership.claims import Claims
+from broker.cluster.ownership.cut_off import CutOffWatch
+from broker.cluster.ownership.membership import Membership
+from broker.cluster.ownership.memory_ownership import MemoryOwnership
+from broker.cluster.ownership.memory_topics import MemoryTopics
+from broker.cluster.ownership.ownership import Decision, Ownership, preferred
+from broker.cluster.ownership.placement import Placement
+from broker.cluster.ownership.replication_scanner import ReplicationScanner
+from broker.cluster.ownership.schedule_scanner import ScheduleScanner
+from broker.cluster.ownership.takeovers import TakeoverWatch
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.cluster.ownership.topic_scanner import TopicScanner
+from broker.cluster.topic_loader import LogOpener, TopicLoader
+from broker.cluster.topic_locator import TopicLocator
+from broker.features.groups.coordinator import GroupContext
+from broker.features.groups.offset_mirror import OffsetMirror
+from broker.features.groups.offsets_topic import OffsetsTopic
+from broker.features.mqtt.context import MqttContext, MqttCounters
+from broker.features.mqtt.link import MqttLink
+from broker.features.queues.context import QueueContext
+from broker.features.queues.exchanges.router import Router
+from broker.features.transactions.context import TransactionContext
+from broker.features.transactions.router import Results, TransactionRouter
+from broker.schemas.registry import SchemaRegistry
+from broker.service.context import BrokerContext
+from broker.service.monitoring.departures import Departures
+from broker.service.monitoring.history import BrokerHistory
+from broker.service.monitoring.inventory import TopicInventory
+from broker.service.monitoring.ledger_census import LedgerCensus
+from broker.service.redrives import Redrives
+from broker.topic.compaction.compactor import CompactionContext
+from broker.topic.context import TopicContext
+from broker.topic.factory import TopicFactory
+from broker.topic.forwarding.byte_budget import ByteBudget
+from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
+from broker.topic.log.tail_cache import TailCache
+from broker.topic.meters import MeterRegistry
+from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.replication.replica import Site
+from broker.topic.schedule.memory import ScheduleMemory
+from broker.topic.topic import Topic
+from magnetar.errors import MagnetarError
+from magnetar.topic import TopicName
+from metadata.deletion_marks import DeletionMarks
+from metadata.ledgers import LedgerRepository
+from metadata.levels import SteadyLevel
+from metadata.topics import TopicRepository
+
+_log = logging.getLogger(__name__)
+
+
+class BrokerParts:
+    """The components of one broker. Creating them does no I/O and starts no task.
+
+    Each component receives only the components and callbacks that it uses, never this object.
+    """
+
+    def __init__(self, context: BrokerContext) -> None:
+        self._context = context
+        self._build_metadata_views(context)
+        self._build_topic_factory(context)
+        self._build_ownership(context)
+        self._build_scanners(context)
+        self._build_topic_management(context)
+        self._build_monitoring(context)
+
+    def _build_metadata_views(self, context: BrokerContext) -> None:
+        store, clock, limits = context.store, context.clock, context.settings.limits
+        self.reauthorizer = Reauthorizer(context.access, clock)
+        self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
+        self.catalog = TopicCatalog(store, context.resolver, clock)
+        self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
+        self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
+        self.internal_topics = InternalTopicRules(
+            self.catalog, context.resolver, lambda namespace: self.router.topology(namespace)
+        )
+        self.topic_watches = TopicWatches(
+            self.catalog, self.internal_topics, context.resolver, clock, limits
+        )
+        self.membership = Membership(
+            store,
+            context.probe,
+            clock,
+            context.random,
+            context.settings,
+            context.address,
+            context.more_addresses,
+            self._replaced,
+        )
+        self.directory = self.membership.brokers.directory()
+        self.level = SteadyLevel(clock)
+        self.schemas = SchemaRegistry(store, context.resolver, clock, self._common_level)
+
+    def _build_topic_factory(self, context: BrokerContext) -> None:
+        clock, settings, limits = context.clock, context.settings, context.settings.limits
+        self._gate = SessionGate(context.store)
+        self.cache = TailCache(limits.tail_cache_bytes)
+        self.counters = TopicCounters()
+        self.mqtt_counters = MqttCounters()
+        self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
+        self.forwarding = ForwardContext(
+            context.forwarder,
+            ByteBudget(limits.forwarding_bytes),
+            clock,
+            context.random,
+            ForwardCounters(),
+            settings.queues,
+            partial(_permit_dead_letters, context.access),
+            self.catalog.is_resized,
+            self.schemas.version_of_copy,
+        )
+        self.site = Site(
+            context.peers,
+            limits,
+            clock,
+            context.random,
+            self._common_level,
+            self.catalog.existing,
+            DeletionMarks(context.store).get,
+            self.epoch_progress.until_reached,
+            self.schemas,
+            context.dialer,
+        )
+        self.transactions = TransactionContext(
+            settings.transactions, clock, context.random, self._route
+        )
+        shared = TopicContext(
+            limits=limits,
+            clock=clock,
+            gate=self._gate,
+            counters=self.counters,
+            forwarding=self.forwarding,
+            schedule_memory=self.schedule_memory,
+            compaction=CompactionContext(limits, clock, self._common_level),
+            groups=GroupContext(settings.groups, clock, context.random, self._committed),
+            transactions=self.transactions,
+            queues=QueueContext(
+                settings.exchanges,
+                clock,
+                lambda: self.router,
+                lambda: frozenset(one.incarnation for one in self.directory.all()),
+            ),
+            mqtt=MqttContext(settings.mqtt, clock, context.random, self.mqtt_counters),
+            site=self.site,
+            level=self._common_level,
+        )
+        meters = MeterRegistry(settings.metrics, clock)
+        self._factory = TopicFactory(shared, meters, self._topic_closed)
+
+    def _build_ownership(self, context: BrokerContext) -> None:
+        store, resolver, probe = context.store, context.resolver, context.probe
+        clock, random, limits = context.clock, context.random, context.settings.limits
+        me, directory = self.membership.me, self.directory
+        self._placement = placement = Placement(store, resolver, directory, clock)
+        self.registry = registry = TopicRegistry(self._load, limits)
+        self.takeovers = TakeoverWatch(store, self.topic_records, registry, directory)
+        self.cut_off = CutOffWatch(store, directory.all, probe, clock, random, registry.abandon_all)
+        delegate = partial(delegate_takeover, context.connect)
+        self.ownership = Ownership(
+            me, self.membership.brokers, directory, placement, probe, delegate, clock, limits
+        )
+        self.memory_topics = MemoryTopics(
+            me,
+            MemoryOwnership(me, directory, placement, probe, clock, limits),
+            registry,
+            resolver,
+            clock,
+            random,
+            limits,
+            self.counters,
+            self._factory.create,
+        )
+        self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me)
+        self._arrivals = Arrivals(
+            context.settings.broker_id,
+            self.topic_records,
+            context.ledgers,
+            registry,
+            resolver,
+            clock,
+            limits.balance,
+        )
+        self.locator = TopicLocator(
+            membership=self.membership,
+            catalog=self.catalog,
+            ownership=self.ownership,
+            registry=registry,
+            memory_topics=self.memory_topics,
+            deletion=self.deletion,
+            arrivals=self._arrivals,
+        )
+
+    def _build_scanners(self, context: BrokerContext) -> None:
+        store, settings = context.store, context.settings
+        open_existing = partial(self.locator.open_named, create=False)
+        self.schedule_scanner = ScheduleScanner(
+            store,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            lambda: self.membership.serving,
+            open_existing,
+            context.clock,
+            settings.limits,
+        )
+        self.claims = Claims(
+            self.membership.me, self.topic_records, self.registry, self.schedule_scanner.released
+        )
+        self.topic_scanner = TopicScanner(
+            store,
+            context.resolver,
+            self.registry,
+            self.ownership,
+            self.directory,
+            settings.broker_id,
+            open_existing,
+            self.deletion.finish,
+            context.clock,
+            settings.limits,
+            self.claims,
+        )
+        self.replication_scanner = ReplicationScanner(
+            store,
+            context.resolver,
+            self.site,
+            self.catalog.partitions_by_topic,
+            self._should_load,
+            lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
+        )
+
+    def _build_topic_management(self, context: BrokerContext) -> None:
+        self.topic_lifecycle = TopicLifecycle(
+            self.catalog, self.registry, self.deletion, self.locator.open_named
+        )
+        self.leaders = Leaders(self.locator, self.catalog, self.directory, self._placement)
+        self.offset_mirror = OffsetMirror(
+            self.leaders,
+            self.registry,
+            context.send_offsets,
+            OffsetsTopic(self.leaders, context.forwarder, context.clock),
+            context.clock,
+            context.settings.broker_id,
+        )
+        self.transaction_router = TransactionRouter(
+            self.leaders, context.send_step, context.settings.broker_id
+        )
+        self.link_server = LinkServer(
+            self.locator, self.topic_lifecycle, self.directory, context.clock, self._common_level
+        )
+        self.links = LinkContext(
+            context.settings.exchanges, context.clock, context.random, self._connect
+        )
+        self.router: Router = Router(self.links, self.link_server)
+        self.mqtt_links: dict[str, MqttLink] = {}
+        self.redrives = Redrives(
+            self.locator, context.access, self.internal_topics, self.reauthorizer, context.clock
+        )
+        self.maintenance = Maintenance(
+            context.store,
+            self._gate,
+            self.registry,
+            self.memory_topics,
+            context.resolver,
+            context.clock,
+            context.settings.limits,
+            self.claims.unload,
+            context.peers,
+            self.cache,
+        )
+        self.balancer = Balancer(
+            self.membership,
+            self.directory,
+            self._placement,
+            self.registry,
+            self._arrivals,
+            self.claims,
+            context.connect,
+            self.locator.take_over,
+            context.clock,
+            context.settings,
+        )
+        self._loader = TopicLoader(
+            membership=self.membership,
+            resolver=context.resolver,
+            catalog=self.catalog,
+            memory_topics=self.memory_topics,
+            claims=self.claims,
+            logs=LogOpener(
+                topics=self.topic_records,
+                ledgers=context.ledgers,
+                ownership=self.ownership,
+                arrivals=self._arrivals,
+                cache=self.cache,
+                clock=context.clock,
+            ),
+            factory=self._factory,
+            subscriptions=self.topic_subscriptions,
+            takeovers=self.takeovers,
+            maintenance=self.maintenance,
+        )
+
+    def _build_monitoring(self, context: BrokerContext) -> None:
+        store, clock, settings = context.store, context.clock, context.settings
+        rate = settings.limits.administration.inventory_reads_per_second
+        self.inventory = TopicInventory(
+            store, self.directory, settings.broker_id, clock, rate, self.registry.is_loading_many
+        )
+        self.history = BrokerHistory(self.registry, self.inventory, clock)
+        self.departures = Departures(self.directory, clock)
+        self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
+
+    # --- callbacks through which a component reaches components that are created after it
+
+    async def _load(self, name: str, decision: Decision) -> Topic:
+        return await self._loader.load(name, decision)
+
+    async def _route(self, step: Step, topics: Sequence[str]) -> Results:
+        return await self.transaction_router.route(step, topics)
+
+    def _connect(self, address: str, respond: Respond, on_broken: OnEnded) -> Stream:
+        if not address:
+            return self.link_server.accept_own(respond)
+        return self._context.open_link(address, respond, on_broken)
+
+    def _committed(self) -> None:
+        self.offset_mirror.wake()
+
+    def _topic_closed(self, topic: Topic) -> None:
+        self.registry.remove(topic)
+        if topic.memory is None and topic.schedule.count:
+            self.schedule_scanner.left(topic.name)
+        self.takeovers.forget(topic.name)
+
+    def _replaced(self, error: MagnetarError) -> None:
+        """Stop serving, because another broker has taken this broker's id."""
+        _log.error("%s", error)
+        self.membership.stopping = True
+        self.registry.abandon_all()
+        self._context.on_replaced(error)
+
+    def _common_level(self) -> int:
+        brokers, me = self.directory.all(), self.membership.registration
+        # The directory may not show this broker yet, and an empty one means the first level.
+        return self.level.update(brokers if brokers or me is None else (me,))
+
+    def _should_load(self, name: str) -> bool:
+        """Return whether this broker should load a topic that a background scan has found.
+
+        The topic must not be loaded here yet. It must also belong to this broker, according to
+        either the hash of its name or its metadata record.
+        """
+        chosen = preferred(name, self.directory.all())
+        is_mine = chosen is not None and chosen.broker_id == self._context.settings.broker_id
+        return (
+            self.membership.serving
+            and self.registry.get(name) is None
+            and (is_mine or name in self.claims.names)
+        )
+
+
+async def _permit_dead_letters(access: AccessControl, roles: tuple[str, ...], target: str) -> None:
+    """Raise Unauthorized unless `roles` may publish to the dead-letter topic `target`."""
+    stored = Principal("a subscription's dead letters", roles[0], groups=roles[1:])
+    await access.check(stored, PRODUCE, Resource.named(topic=target))

@@ -1,0 +1,331 @@
+"""Compacts one topic on request or by its policy, and continues after a failure or a takeover."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final, Protocol
+
+from broker.settings import BrokerLimits
+from broker.topic.compaction.ages import EXPIRY_STEPS, Ages, expiry_ms
+from broker.topic.compaction.rewrite import Expiry, Rewrite
+from broker.topic.compaction.survivors import TombstoneRules
+from broker.topic.log.topic_log import TopicLog
+from magnetar.admin.topic_values import CompactionStats
+from magnetar.errors import MagnetarError, NotSupported
+from magnetar.runtime.clock import Clock
+from metadata.compaction import NOT_COMPACTED, CompactedRun
+from metadata.levels import COMPACTION, TIMED_COMPACTION
+from tenants.policies import UNLIMITED, TopicPolicies
+
+MIN_THRESHOLD_BYTES: Final = 64 << 20
+"""Without the policy, a compacted topic is compacted again after this or its run's size."""
+
+_log = logging.getLogger(__name__)
+
+
+def threshold_bytes(policies: TopicPolicies, run: CompactedRun | None) -> int:
+    """Return the uncompacted size at which a topic is compacted, or 0 for never."""
+    if policies.compaction_threshold_bytes or run is None:
+        return policies.compaction_threshold_bytes
+    if policies.expires_compacted and not policies.compacts:
+        return 0  # the run expires before the log that follows it
+    return max(MIN_THRESHOLD_BYTES, run.size_bytes)
+
+
+class CompactorHost(Protocol):
+    """The members of `Topic` that `Compactor` uses."""
+
+    policies: TopicPolicies
+    log: TopicLog
+
+    @property
+    def name(self) -> str: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    def acknowledged_below(self) -> int:
+        """Return the ordinal below which no client or peer needs a message."""
+
+    async def messages_erased(self) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class CompactionContext:
+    """What the compactors of one broker share."""
+
+    limits: BrokerLimits
+    clock: Clock
+    level: Callable[[], int]
+    memory: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held for each pass, so that a broker has one table of keys at a time."""
+
+
+class Compactor:
+    """The compaction of one loaded topic. The topic's record holds all of its durable state."""
+
+    __slots__ = (
+        "_ages",
+        "_context",
+        "_error",
+        "_host",
+        "_is_dispatch_stale",
+        "_is_stopped",
+        "_lock",
+        "_retry_s",
+        "_task",
+    )
+
+    def __init__(self, host: CompactorHost, context: CompactionContext) -> None:
+        self._host = host
+        self._context = context
+        self._task: asyncio.Task[None] | None = None
+        self._lock = asyncio.Lock()
+        self._is_stopped = False
+        self._is_dispatch_stale = False
+        """Whether dispatch may still have messages in memory that were erased since."""
+        self._error: str | None = None
+        """Why the last attempt failed. Empty if it succeeded, and None if there was none."""
+        self._retry_s = 0.0
+        self._ages: Ages | None = None
+
+    @property
+    def ages(self) -> Ages:
+        if self._ages is None:
+            self._ages = Ages(self._host.log)
+        return self._ages
+
+    @property
+    def is_running(self) -> bool:
+        return self._task is not None
+
+    @property
+    def has_policy(self) -> bool:
+        host = self._host
+        return host.policies.compacts and host.log.managed.persistent
+
+    @property
+    def follows_retention(self) -> bool:
+        """Whether retention deletes this topic's messages, compacted or not (C7)."""
+        return self._host.policies.expires_compacted and self._context.level() >= TIMED_COMPACTION
+
+    @property
+    def _erases(self) -> bool:
+        is_timed = self._host.policies.compaction_max_lag_ms > 0
+        return is_timed and self._context.level() >= TIMED_COMPACTION
+
+    @property
+    def needed_from(self) -> int | None:
+        """The ordinal from which the log is still to be compacted (C5), or None."""
+        state = self._host.log.managed.record.compaction
+        if state.run is not None:
+            return state.run.horizon
+        return 0 if state.target or self.has_policy else None
+
+    def _uncompacted_bytes(self) -> int:
+        log = self._host.log
+        return log.index.bytes_from(0 if log.compacted_run is None else log.compacted_run.horizon)
+
+    def stats(self) -> CompactionStats | None:
+        if self.needed_from is None and self._error is None:
+            return None
+        state = self._host.log.managed.record.compaction
+        if self._error:
+            status = "ERROR"
+        elif state.target:
+            status = "RUNNING"
+        else:
+            status = "NOT_RUN" if state.run is None and self._error is None else "SUCCESS"
+        uncompacted = 0 if self.needed_from is None else self._uncompacted_bytes()
+        stats = CompactionStats(status, self._error or "", uncompacted_bytes=uncompacted)
+        if (run := state.run) is None:
+            return stats
+        return replace(
+            stats,
+            messages=run.messages,
+            storage_bytes=run.size_bytes,
+            compacted_ms=run.compacted_ms,
+        )
+
+    async def request(self) -> None:
+        """Durably note that all messages so far are to be compacted, and start the work.
+
+        Messages younger than `compaction_min_lag_ms` are left out. Raises NotSupported, NotOwner
+        or LedgerFenced.
+        """
+        host, log = self._host, self._host.log
+        host.refuse_if_closing()
+        if not log.managed.persistent:
+            raise NotSupported(f"cannot compact {host.name}: it is not persistent")
+        if self._context.level() < COMPACTION:
+            raise NotSupported(
+                f"cannot compact {host.name} during an upgrade; try again ten minutes after all"
+                " brokers were upgraded"
+            )
+        await self._request(await self._compactable_end())
+
+    async def _compactable_end(self) -> int:
+        log, lag_ms = self._host.log, self._host.policies.compaction_min_lag_ms
+        if not lag_ms:
+            return log.stable_ordinal
+        end = log.stable_ordinal  # first, because the search may not see later messages
+        young = await log.before_time(self._context.clock.wall_ms() - lag_ms + 1)
+        return min(end, await log.ordinal_after(young))
+
+    async def _request(self, end: int) -> None:
+        await self._host.log.compacted_blocks.store.change(
+            lambda now: (
+                now
+                if now.run is not None and now.run.horizon >= end
+                else replace(now, target=max(now.target, end))
+            )
+        )
+        self._error, self._retry_s = "", 0.0
+        self.resume()
+
+    def resume(self, expiry: Expiry | None = None) -> None:
+        """Start an expiry and the work that the topic's record asks for, unless any is running."""
+        state = self._host.log.managed.record.compaction
+        if self._task is not None or self._is_stopped or self._lock.locked():
+            return
+        is_due = self._context.clock.monotonic_s() >= self._retry_s
+        if is_due and (state.target or state.unfinished is not None or expiry):
+            self._task = asyncio.get_running_loop().create_task(
+                self._run(expiry), name="compaction"
+            )
+
+    async def maintain(self) -> None:
+        """Apply the policy, or retry a failed compaction."""
+        log = self._host.log
+        if self.needed_from is not None and self._context.level() >= COMPACTION:
+            log.compacted_blocks.forget()
+            await self._erase()
+            if not log.managed.record.compaction.target and (end := await self._due_end()):
+                await self._request(end)
+        self.resume()
+
+    async def _due_end(self) -> int:
+        """Return the ordinal up to which the policies want the log compacted now, or 0."""
+        log, policies = self._host.log, self._host.policies
+        threshold = threshold_bytes(policies, log.compacted_run)
+        is_old = False
+        if self._erases and (oldest_ms := await self.ages.uncompacted_ms()):
+            is_old = self._context.clock.wall_ms() - oldest_ms >= policies.compaction_max_lag_ms
+        if not (is_old or 0 < threshold <= self._uncompacted_bytes()):
+            return 0
+        end = await self._compactable_end()
+        size_bytes = self._uncompacted_bytes() - log.index.bytes_from(end)
+        return end if end > (self.needed_from or 0) and (is_old or size_bytes >= threshold) else 0
+
+    async def _erase(self) -> None:
+        """With a maximum lag, hide from all readers what the run lacks (C6)."""
+        state = self._host.log.managed.record.compaction
+        if self._erases and state.run is not None and state.erased_below < state.run.horizon:
+            await self._host.log.compacted_blocks.store.change(
+                lambda now: replace(now, erased_below=now.run.horizon) if now.run else now
+            )
+            self._is_dispatch_stale = True
+        if self._is_dispatch_stale:
+            self._is_dispatch_stale = False
+            try:
+                await self._host.messages_erased()
+            except BaseException:
+                self._is_dispatch_stale = True
+                raise
+
+    async def expire_below(self, consumed: int) -> None:
+        """Start to remove the compacted messages that are past their retention, if that is due.
+
+        Those from the ordinal `consumed` on stay, and so do those that are still in the log.
+        """
+        log, policies = self._host.log, self._host.policies
+        if (run := log.compacted_run) is None or not self.follows_retention:
+            return
+        needed_from = min(consumed, await log.first_stored_ordinal() or 0)
+        if (oldest := await self.ages.compacted()) is None or oldest.end_ordinal > needed_from:
+            return
+        now_ms, kept_bytes, is_large = self._context.clock.wall_ms(), math.inf, False
+        if (limit := policies.retention_bytes) != UNLIMITED:
+            later_bytes = log.index.bytes_from(run.horizon) - log.index.bytes_from(consumed)
+            kept_bytes = limit - max(later_bytes, 0)
+            is_large = run.size_bytes > kept_bytes + limit // EXPIRY_STEPS
+        if (
+            oldest.end_ordinal <= log.offsets.start
+            or now_ms - oldest.append_time_ms >= expiry_ms(policies)
+            or is_large
+        ):
+            until_ms = now_ms - policies.retention_ms
+            self.resume(Expiry(run, needed_from, log.offsets.start, until_ms, kept_bytes))
+
+    async def _run(self, expiry: Expiry | None) -> None:
+        host, context = self._host, self._context
+        rewrite = Rewrite(host.log, context.limits, context.clock)
+        try:
+            # This also waits for a trim that retention began before the request.
+            await self._drop_unfinished()
+            if expiry is not None:
+                await rewrite.expire(expiry)
+                self._error = "" if host.log.compacted_run else None
+            while target := host.log.managed.record.compaction.target:
+                async with context.memory:
+                    rules = TombstoneRules(
+                        context.clock.wall_ms(),
+                        host.policies.tombstone_retention_ms,
+                        host.acknowledged_below(),
+                        self._erases,
+                    )
+                    await rewrite.advance(target, rules)
+                await self._erase()
+                self._error = ""
+        except Exception as error:
+            _log.warning(
+                "%s: compaction failed, and will be tried again: %s",
+                host.name,
+                error,
+                exc_info=not isinstance(error, MagnetarError),
+            )
+            self._error = str(error) or repr(error)
+            self._retry_s = context.clock.monotonic_s() + context.limits.compaction_retry_s
+            with suppress(MagnetarError):  # the bookies may be full
+                await self._drop_unfinished()
+        finally:
+            self._task = None
+
+    async def _drop_unfinished(self) -> None:
+        store = self._host.log.compacted_blocks.store
+        await store.change(lambda now: replace(now, unfinished=None))
+
+    @asynccontextmanager
+    async def truncating(self, last_ledger: int) -> AsyncIterator[None]:
+        """Remove the messages up to this ledger from the run, and compact nothing in the block."""
+        log, context = self._host.log, self._context
+        rewrite = Rewrite(log, context.limits, context.clock)
+        try:
+            async with self._lock:
+                await self.interrupt()
+                if log.managed.record.compaction != NOT_COMPACTED:
+                    await self._drop_unfinished()  # settles a write that was cancelled
+                    await rewrite.drop_through(last_ledger)
+                self._error, self._retry_s = None, 0.0
+                yield
+                await rewrite.end_erasure()
+        finally:
+            self.resume()
+
+    async def interrupt(self) -> None:
+        """Cancel the running pass, and wait until it has ended."""
+        if (task := self._task) is not None:
+            task.cancel()
+            await asyncio.wait([task])
+            if self._task is task:  # it was cancelled before it started
+                self._task = None
+
+    def close(self) -> None:
+        """Stop for good. The next owner continues."""
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()

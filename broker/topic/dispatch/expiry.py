@@ -1,0 +1,219 @@
+"""Expires a subscription's messages when they are about to be delivered or redelivered.
+
+A message expires after its own time to live or the topic's, whichever is shorter. The time counts
+from when the message was appended, or from when a transaction stopped hiding it. An expired message
+is acknowledged without being delivered. It is first copied to the dead-letter topic if the policy
+`dead_letter_expired` is set, or if it has reached `max_deliveries`. Messages never expire for
+readers, and compacted ones do not for consumers with `read_compacted`.
+
+Append times never decrease, so setting a clock back makes messages expire late, never early.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Protocol
+
+from broker.topic.dispatch.dead_letter_port import DeadLetters
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.cursor import Cursor
+from broker.topic.state.redelivery import RedeliveryCounts
+from broker.topic.state.transaction_state import TransactionState
+from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+MAX_DEAD_LETTERING_ENTRIES = 1_000
+"""Dispatch pauses when this many expired entries are waiting to be dead-lettered."""
+EXPIRED = "expired"
+"""The failure reason stored with an expired message in the dead-letter topic."""
+
+
+class ExpiryHost(Protocol):
+    """The members of `Subscription` that `Expiry` uses."""
+
+    name: str
+    durable: bool
+    is_reader: bool
+    epoch: int
+    cursor: Cursor
+    counts: RedeliveryCounts
+    transactions: TransactionState
+
+    @property
+    def policies(self) -> TopicPolicies: ...
+
+    @property
+    def dead_letters(self) -> DeadLetters: ...
+
+    @property
+    def max_deliveries(self) -> int:
+        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
+
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
+        """Acknowledge messages without delivering them."""
+
+    def wake(self) -> None:
+        """Resume dispatch."""
+
+
+class Expiry:
+    def __init__(self, host: ExpiryHost, clock: Clock) -> None:
+        self._host = host
+        self._clock = clock
+        self._now_ms = 0
+        self._ttl_ms = 0
+        self._dead_letters: DeadLetters | None = None
+        self._dead_lettering: dict[int, int] = {}
+        self.expired_messages = 0
+        """Number of messages that expired since the topic was loaded."""
+
+    @property
+    def full(self) -> bool:
+        """Whether dispatch must pause until more expired entries have been dead-lettered."""
+        return len(self._dead_lettering) >= MAX_DEAD_LETTERING_ENTRIES
+
+    @property
+    def dead_lettering_messages(self) -> int:
+        """Number of expired messages that are being dead-lettered."""
+        return sum(mask.bit_count() for mask in self._dead_lettering.values())
+
+    def dead_lettering_masks(self) -> Iterable[tuple[int, int]]:
+        """Return the expired messages that are being dead-lettered, grouped by entry.
+
+        Each item is a pair: the offset of the entry's first message, and a bitmap of the expired
+        messages.
+        """
+        return self._dead_lettering.items()
+
+    def exhausted_masks(self) -> Iterable[tuple[int, int]]:
+        """Yield the messages that reached `max_deliveries`, grouped by entry.
+
+        Each item is a pair: the offset of the entry's first message, and a bitmap of the messages
+        that reached the limit.
+        """
+        times, counts = self._host.max_deliveries, self._host.counts
+        for first in counts.delivered_at_least(times) if times else ():
+            yield first, counts.mask_delivered(first, times)
+
+    def exhausted(self, entry: StoredEntry) -> int:
+        """Return a bitmap of the entry's messages that reached `max_deliveries`."""
+        times = self._host.max_deliveries
+        return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
+
+    def begin_turn(self) -> None:
+        """Read the clock and the expiry policies once for the whole next dispatch turn."""
+        self._now_ms = self._clock.wall_ms()
+        policies = self._host.policies
+        self._ttl_ms = policies.message_ttl_ms
+        self._dead_letters = (
+            self._host.dead_letters if policies.dead_letter_expired and self._host.durable else None
+        )
+
+    def live(self, entry: StoredEntry, mask: int) -> int:
+        """Filter the expired messages out of the bitmap `mask`, and return the new bitmap.
+
+        The expired messages are acknowledged or dead-lettered. `mask` must select only
+        unacknowledged messages.
+        """
+        if self._host.is_reader or entry.is_compacted:
+            return mask
+        if self._dead_lettering:
+            mask &= ~self._dead_lettering.get(entry.first_ordinal, 0)
+        expired = self.expired_of(entry, mask)
+        if expired:
+            self._expire(entry, expired)
+        return mask & ~expired
+
+    def expired_of(self, entry: StoredEntry, mask: int) -> int:
+        """Return a bitmap of the messages in `mask` that had expired when this turn began."""
+        if not (self._ttl_ms or entry.expires):
+            return 0
+        age_ms = self._now_ms - self.start_ms(entry)
+        mask &= ~self._host.counts.pending_in(entry.first_ordinal)  # a commit may acknowledge them
+        if self._ttl_ms and age_ms >= self._ttl_ms:
+            expired = mask
+        elif not entry.expires:
+            return 0
+        else:
+            expired = 0
+            for index, ttl_ms in enumerate(ttls_ms_of(entry)):
+                if 0 < ttl_ms <= age_ms:
+                    expired |= 1 << index
+            expired &= mask
+        if expired and self._dead_letters is None:
+            expired &= ~self.exhausted(entry)  # those must still reach the dead-letter topic
+        return expired
+
+    def start_ms(self, entry: StoredEntry) -> int:
+        """Return when the time to live of a visible entry began."""
+        released_ms = self._host.transactions.released.time_ms(entry.first_ordinal)
+        return max(entry.append_time_ms, released_ms)
+
+    def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
+        """Return the wall-clock time when the first of these messages expires, or None."""
+        ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
+        if entry.expires:
+            ttls_ms += [
+                ttl_ms
+                for index, ttl_ms in enumerate(ttls_ms_of(entry))
+                if ttl_ms > 0 and mask >> index & 1
+            ]
+        return self.start_ms(entry) + min(ttls_ms) if ttls_ms else None
+
+    def _expire(self, entry: StoredEntry, mask: int) -> None:
+        if self._dead_letters is None:
+            self.expired_messages += mask.bit_count()
+            self._host.acknowledge_skipped(entry, mask)
+        else:
+            self.discard(entry, mask, EXPIRED)
+
+    def discard(self, entry: StoredEntry, mask: int, reason: str) -> None:
+        """Dead-letter messages that are not in flight, and keep them from being delivered."""
+        first = entry.first_ordinal
+        if mask := mask & ~self._dead_lettering.get(first, 0):
+            self._dead_lettering[first] = self._dead_lettering.get(first, 0) | mask
+            for part, history in [*self._host.counts.split(first, mask)]:
+                self._dead_letter(entry, part, history.count, reason)
+
+    def _dead_letter(self, entry: StoredEntry, mask: int, deliveries: int, reason: str) -> None:
+        first, epoch = entry.first_ordinal, self._host.epoch
+
+        def done(error: MagnetarError | None) -> None:
+            if error is None and reason == EXPIRED:
+                self.expired_messages += mask.bit_count()
+            if epoch != self._host.epoch:
+                return
+            was_full = self.full
+            left = self._dead_lettering.get(first, 0) & ~mask
+            if left:
+                self._dead_lettering[first] = left
+            else:
+                self._dead_lettering.pop(first, None)
+            if was_full and not self.full:
+                self._host.wake()
+
+        self._host.dead_letters.forward(self._host.name, entry, mask, deliveries, reason, done)
+
+    def forget_below(self, floor: int) -> None:
+        """Stop tracking the acknowledged entries before the message offset `floor`."""
+        for first, mask in list(self._dead_lettering.items()):
+            if first + mask.bit_length() <= floor:
+                del self._dead_lettering[first]
+
+    def reset(self) -> None:
+        """Forget which messages were being dead-lettered. Call this after a seek."""
+        self._dead_lettering.clear()
+
+
+def ttls_ms_of(entry: StoredEntry) -> list[int]:
+    """Return each message's own time to live in milliseconds, or 0 for a message without one.
+
+    If the entry cannot be decoded, all values are 0. The entry is then delivered, so that the
+    consumer sees the decoding error.
+    """
+    try:
+        view, removed = entry.view(), entry.removed
+        return [0 if removed >> at & 1 else view.expires_after_ms(at) for at in range(entry.count)]
+    except InvalidFrame:
+        return [0] * entry.count

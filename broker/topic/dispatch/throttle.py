@@ -1,0 +1,79 @@
+"""Limits a dispatcher to the dispatch rates of its subscription and its topic."""
+
+from __future__ import annotations
+
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.rates.rate import Limit
+from broker.topic.rates.rate_queue import RateQueue, Turn
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+
+def topic_limit(policies: TopicPolicies) -> Limit:
+    return Limit(
+        "dispatch_rate",
+        policies.dispatch_rate_messages,
+        policies.dispatch_rate_bytes,
+        policies.dispatch_rate_period_s,
+    )
+
+
+def _subscription_limit(policies: TopicPolicies) -> Limit:
+    return Limit(
+        "subscription_dispatch_rate",
+        policies.subscription_dispatch_rate_messages,
+        policies.subscription_dispatch_rate_bytes,
+        policies.subscription_dispatch_rate_period_s,
+    )
+
+
+class DispatchThrottle:
+    """Applies the rate limits of a subscription and its topic to one dispatcher.
+
+    The callback `turn` resumes dispatch when the limits allow more messages.
+    """
+
+    __slots__ = ("_of_subscription", "_of_topic", "_turn", "queues")
+
+    def __init__(
+        self, of_topic: RateQueue, policies: TopicPolicies, clock: Clock, turn: Turn
+    ) -> None:
+        self._of_topic = of_topic
+        self._of_subscription = RateQueue(_subscription_limit(policies), clock)
+        self._turn = turn
+        self.queues: list[RateQueue] = []
+        """The rate limiters that apply: the subscription's, the topic's, both or neither."""
+        self.follow(policies)
+
+    def follow(self, policies: TopicPolicies) -> None:
+        """Apply new policies. Call this after the topic's rate limiter has been updated."""
+        self._of_subscription.follow(_subscription_limit(policies))
+        self.queues = [one for one in (self._of_subscription, self._of_topic) if one.rate.limit]
+
+    @property
+    def held_by(self) -> Limit | None:
+        """The rate limit that currently pauses the dispatcher, or None."""
+        return next((one.rate.limit for one in self.queues if self._turn in one), None)
+
+    def admits(self) -> bool:
+        """Return whether the rate limits allow dispatch now."""
+        return all(queue.admits(self._turn) for queue in self.queues)
+
+    def affordable(self, entry: StoredEntry, messages: int) -> int:
+        """Return how many messages of the entry the rate limits allow now, up to `messages`.
+
+        The result is at least 1. Otherwise a message larger than one second's byte limit could
+        never be delivered.
+        """
+        for queue in self.queues:
+            messages = max(1, queue.rate.affordable(messages, len(entry.body) / entry.count))
+        return messages
+
+    def spend(self, messages: int, size_bytes: int) -> bool:
+        """Charge a delivery to every rate limit. Return False if dispatch must pause."""
+        left = [queue.spend(self._turn, messages, size_bytes) for queue in self.queues]
+        return all(left)
+
+    def close(self) -> None:
+        for queue in self.queues:
+            queue.leave(self._turn)

@@ -1,0 +1,269 @@
+"""Reads one topic by offset. A message's offset is its ordinal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple, Protocol
+
+from broker.api.requests import InitialPosition, OffsetOutOfRange
+from broker.features.groups.api import MirroredOffset
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.log.compacted_log import CompactedLog, ReadableLog
+from broker.topic.log.holes import LOST
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import Meters
+from broker.topic.on_done import OnDone, done
+from broker.topic.rates.rate_queue import RateQueue
+from broker.topic.state.offset_records import GroupPositioned, PartitionRecord, StartMoved
+from broker.topic.state.state_records import StateRecord
+from broker.topic.traffic import TrafficCounter
+from ledger.position import Position
+from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix
+from magnetar.entry.foreign import kafka_part
+from magnetar.runtime.clock import Clock, yield_to_loop
+
+MAX_POSITIONS: Final = 256
+"""The number of offsets whose positions are remembered. Another one needs a binary search."""
+MAX_ENTRIES: Final = 2_000
+SEARCH_BYTES: Final = 256 << 10
+IN_USE_S: Final = 10.0
+"""How long after a fetch its consumer counts as connected."""
+
+
+class FetchHost(Protocol):
+    """The members of `Topic` that `Fetcher` uses."""
+
+    log: TopicLog
+    meters: Meters
+    compactor: Compactor
+    dispatch_rate: RateQueue
+    closing: bool
+
+    @property
+    def name(self) -> str: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    def touch(self) -> None: ...
+
+    async def write_checkpoint(self) -> None: ...
+
+
+class Fetched(NamedTuple):
+    """An entry. Compaction or an abort may have removed some or all of its messages."""
+
+    entry: StoredEntry
+
+    @property
+    def offsets(self) -> range:
+        return range(self.entry.first_ordinal, self.entry.end_ordinal)
+
+    def kafka_batch(self) -> tuple[memoryview, int] | None:
+        """Return a Kafka producer's whole batch and its highest timestamp, or else None."""
+        batch = parse_prefix(self.entry.body)[1]
+        header = parse_header(batch)
+        found = None if self.entry.removed else kafka_part(batch, header)
+        return None if found is None else (found, header.publish_time_ms)
+
+    def messages(self) -> tuple[EntryView, list[int]]:
+        """Return a view, and the indexes of the remaining messages. Raises InvalidFrame."""
+        return self.entry.view(), indexes_of(self.entry.present)
+
+
+class Fetcher:
+    """Serves all fetches of one loaded topic. Methods raise NotOwner once it is closing.
+
+    If the topic has the policy for compaction, they see only what compaction has kept. Otherwise
+    they see that only where the log is deleted.
+    """
+
+    def __init__(
+        self, host: FetchHost, write: Callable[[StateRecord, OnDone], None], clock: Clock
+    ) -> None:
+        self._host = host
+        self._log = host.log
+        self._compacted = CompactedLog(host.log)
+        self._offsets = host.log.offsets
+        self._write = write
+        self._clock = clock
+        self._positions: dict[int, Position] = {}
+        self._in_use_until_s = 0.0
+        self.traffic = TrafficCounter(clock.monotonic_s())
+        self.waiting: dict[Callable[[], None], None] = {}
+        """The callbacks to call whenever messages were stored, and when the topic closes."""
+
+    @property
+    def is_closed(self) -> bool:
+        return self._host.closing
+
+    @property
+    def end_offset(self) -> int:
+        return self._log.end_ordinal
+
+    def readable_end(self, committed: bool) -> int:
+        """Return the end of the log, or if `committed`, the start of its first open transaction."""
+        if not committed:
+            return self._log.end_ordinal
+        return max(self._log.stable_ordinal, self._offsets.start)  # its start may be deleted
+
+    def after_gap(self, offset: int) -> int:
+        """Return this offset, or if it is in a gap, the first one after the gap."""
+        return self._log.gaps.skip(offset)
+
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self.waiting) or self._clock.monotonic_s() < self._in_use_until_s
+
+    def wake(self) -> None:
+        for callback in self.waiting:
+            callback()
+
+    async def start_offset(self) -> int:
+        self._host.refuse_if_closing()
+        self._host.touch()
+        run = self._log.compacted_run
+        first = await self._log.first_stored_ordinal() or 0 if run is None else run.start
+        # A consumer in a gap has missed no record, so its offset stays in range.
+        return max(self._offsets.start, self._log.gaps.end_before(first))
+
+    def throttle_s(self) -> float:
+        """Return how long the topic's dispatch rate allows no fetch."""
+        rate = self._host.dispatch_rate.rate
+        return rate.wait_s(1, self._clock.monotonic_s()) if rate.limit else 0.0
+
+    async def read(
+        self, offset: int, max_bytes: int, committed: bool = False, *, uncompacted: bool = False
+    ) -> list[Fetched]:
+        """Return the entries from this offset on: at least one, if any is before `readable_end`.
+
+        Raises OffsetOutOfRange, or LedgerError if the next entry cannot be read.
+        """
+        if offset > self.end_offset:
+            await self._host.write_checkpoint()  # another owner may have stored more (K3)
+        await self._check_range(offset)
+        self._in_use_until_s = self._clock.monotonic_s() + IN_USE_S
+        if (offset := self._log.gaps.skip(offset)) == self.end_offset:
+            self._remember(offset, self._compacted.last_position)
+        if offset >= (end := self.readable_end(committed)):
+            return []
+        if self._host.compactor.has_policy and not uncompacted:
+            entries = await self._entries(self._compacted, offset, max_bytes)
+        else:
+            entries = await self._uncompacted(offset, max_bytes)
+        if not entries or entries[0].first_ordinal > offset:
+            await self._check_range(offset)  # retention may have deleted it meanwhile
+        # A transaction that was open during the read may have been aborted since.
+        return [Fetched(one) for one in entries if not committed or one.first_ordinal < end]
+
+    async def _uncompacted(self, offset: int, max_bytes: int) -> list[StoredEntry]:
+        """Read the log, but the compacted run where retention has deleted the log."""
+        while True:
+            first = await self._log.first_stored_ordinal() or 0
+            if offset < first and self._log.compacted_run is not None:
+                kept = await self._entries(self._compacted, offset, max_bytes)
+                if kept := [one for one in kept if one.first_ordinal < first]:
+                    return kept
+                offset = first
+            entries = await self._entries(self._log, offset, max_bytes)
+            if self._log.compacted_run is None or first == (
+                await self._log.first_stored_ordinal() or 0
+            ):
+                return entries
+
+    async def _entries(self, log: ReadableLog, offset: int, max_bytes: int) -> list[StoredEntry]:
+        after = self._positions.get(offset) or await log.before_ordinal(offset)
+        try:
+            return _cached(log, after, max_bytes) or await log.read(after, MAX_ENTRIES, max_bytes)
+        except LOST as error:
+            await self._check_range(offset)
+            following = (await self._log.hole_after(after, error)).following
+            if following is None or offset < following.first_ordinal:
+                raise
+            return [following]
+
+    async def _check_range(self, offset: int) -> None:
+        if not (start := await self.start_offset()) <= offset <= self.end_offset:
+            raise OffsetOutOfRange(
+                f"offset {offset:,} is out of range: {self._host.name} starts at {start:,} and ends"
+                f" at {self.end_offset:,}"
+            )
+
+    def _remember(self, offset: int, after: Position) -> None:
+        self._positions.pop(offset, None)
+        self._positions[offset] = after
+        if len(self._positions) > MAX_POSITIONS:
+            del self._positions[next(iter(self._positions))]
+
+    def served(self, first_offset: int, last: Fetched, size_bytes: int) -> None:
+        """Count the entries that a client gets, and prepare for its next fetch."""
+        self._remember(last.entry.end_ordinal, last.entry.position)
+        messages = self._log.messages_between(first_offset, last.entry.end_ordinal)
+        rate = self._host.dispatch_rate.rate
+        self.traffic.count(messages, size_bytes)
+        self._host.meters.outgoing.count(messages, size_bytes)
+        if rate.limit:
+            rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    async def find_time(self, time_ms: int, committed: bool = False) -> tuple[int, int] | None:
+        """Return the offset and timestamp of the first message that is not earlier, if any."""
+        if not self._offsets.is_indexed:
+            _, offset = await self._compacted.locate(None, InitialPosition.EARLIEST, time_ms)
+        elif time_ms <= self._offsets.latest_ms:
+            offset = self._offsets.search_from(time_ms)
+        else:
+            return None
+        offset, end = max(offset, await self.start_offset()), self.end_offset
+        while offset < end and (entries := await self.read(offset, SEARCH_BYTES, committed)):
+            for one in entries:
+                if found := _first_from(one, offset, time_ms):
+                    return found
+            offset = entries[-1].entry.end_ordinal
+            self._remember(offset, entries[-1].entry.position)
+            await yield_to_loop()
+        return None
+
+    async def delete_before(self, offset: int | None) -> int:
+        """Durably move the start offset, by default to the end, and return the new one."""
+        self._host.refuse_if_closing()
+        offset = self.end_offset if offset is None else offset
+        if not 0 <= offset <= self.end_offset:
+            await self._host.write_checkpoint()
+            await self._check_range(offset)
+        await self._store(StartMoved(offset))
+        return await self.start_offset()
+
+    async def position_group(self, mirrored: MirroredOffset) -> None:
+        """Durably note a group's committed offset, unless a later one is known."""
+        self._host.refuse_if_closing()
+        known = self._offsets.groups.get(mirrored.group)
+        if known is None or known.time_ms <= mirrored.time_ms:
+            # Loading moves the log's end offset up to this copy, and clients may commit any offset.
+            offset = min(mirrored.offset, self.end_offset)
+            await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
+
+    async def _store(self, record: PartitionRecord) -> None:
+        self._offsets.apply(record)  # first, because a snapshot replaces the earlier records
+        await done(partial(self._write, record))
+
+
+def _cached(log: ReadableLog, after: Position, max_bytes: int) -> list[StoredEntry]:
+    entries = []
+    for entry_id in range(after.entry_id + 1, after.entry_id + 1 + MAX_ENTRIES):
+        if (entry := log.cached(after.ledger_id, entry_id)) is None:
+            break
+        entries.append(entry)
+        if (max_bytes := max_bytes - len(entry.body)) <= 0:
+            break
+    return entries
+
+
+def _first_from(fetched: Fetched, offset: int, time_ms: int) -> tuple[int, int] | None:
+    if (whole := fetched.kafka_batch()) is not None and whole[1] < time_ms:
+        return None
+    (view, indexes), first = fetched.messages(), fetched.entry.first_ordinal
+    for index in indexes:
+        if first + index >= offset and (found_ms := view.timestamp_ms(index)) >= time_ms:
+            return first + index, found_ms
+    return None

@@ -1,0 +1,142 @@
+"""Reduces ("cuts") an entry to the messages that one consumer is to receive."""
+
+from __future__ import annotations
+
+import logging
+from typing import NamedTuple
+
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.cursor import full_mask
+from magnetar.entry import (
+    Codec,
+    EntryView,
+    Flag,
+    convert,
+    formats_needed,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+    select,
+)
+from magnetar.errors import InvalidFrame, NotSupported
+
+_log = logging.getLogger(__name__)
+
+
+class Cut(NamedTuple):
+    """The bytes of an entry to deliver, and which of its messages are for the consumer.
+
+    If the entry is sent whole, `skip` is a bitmap of the messages that the consumer must ignore. If
+    messages were removed from the entry, `picked` is a bitmap of the remaining messages, by their
+    original indexes.
+    """
+
+    body: bytes
+    skip: bytes
+    picked: bytes
+
+
+CUT_MESSAGE_COST_BYTES = 250
+"""The CPU cost of extracting one message from a batch.
+
+The unit is bytes: one extraction costs as much as sending this many bytes.
+"""
+WHOLE_BYTES = 4_096
+"""An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
+
+
+def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
+    """Return the CPU cost of extracting the given number of messages from an entry.
+
+    The unit is bytes: the extraction costs as much as sending the returned number of bytes.
+    """
+    header = parse_header(parse_prefix(entry.body)[1])
+    if header.flags & Flag.FOREIGN:  # all its messages are converted first
+        return header.uncompressed_bytes + (messages + header.count) * CUT_MESSAGE_COST_BYTES
+    decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
+    return decompressed + messages * CUT_MESSAGE_COST_BYTES
+
+
+def cutting_pays(entry: StoredEntry, mask: int) -> bool:
+    """Return whether extracting some messages is cheaper than sending the whole entry.
+
+    `mask` is a bitmask of the messages to extract.
+    """
+    size, messages = len(entry.body), mask.bit_count()
+    saved = size - size * messages // entry.count
+    return saved > WHOLE_BYTES and saved > cutting_cost_bytes(entry, messages)
+
+
+def bitmap(bits: int, count: int) -> bytes:
+    """Encode the bitmask `bits`, which covers `count` messages, as bytes for the wire."""
+    return bits.to_bytes((count + 7) // 8, "little")
+
+
+def whole_entry(entry: StoredEntry, mask: int) -> Cut:
+    """Return the stored entry unchanged, with the unwanted messages marked as skipped.
+
+    `mask` is a bitmask of the wanted messages.
+    """
+    everything = entry.picked or full_mask(entry.count)
+    skip = b"" if mask == everything else bitmap(everything & ~mask, entry.count)
+    return Cut(entry.body, skip, bitmap(entry.picked, entry.count) if entry.picked else b"")
+
+
+def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) -> Cut:
+    """Return an entry with only the messages that the bitmask `mask` selects.
+
+    The messages keep their producer's checksums. An entry that cannot be decoded is returned whole,
+    so that the consumer sees the error. At most MAX_UNCOMPRESSED_BYTES are decompressed. `opened`
+    caches the decompressed entry between calls.
+    """
+    if mask == (entry.picked or full_mask(entry.count)):
+        return whole_entry(entry, mask)
+    try:
+        view = (opened or OpenedEntry()).view(entry)
+        part = select(view, indexes_of(mask))
+    except (InvalidFrame, NotSupported) as error:
+        _log.warning("%s cannot be cut: %s", entry.position, error)
+        return whole_entry(entry, mask)
+    _, batch = parse_prefix(entry.body)
+    prefix = entry.body[: len(entry.body) - len(batch)]
+    return Cut(prefix + part, b"", bitmap(mask, entry.count))
+
+
+def converted(body: bytes, formats: int) -> bytes | None:
+    """Return an entry encoded again for a reader of these `Formats`, or None if it reads this one.
+
+    An entry that cannot be decoded is not converted, so that the consumer sees the error.
+    """
+    _, batch = parse_prefix(body)
+    if not formats_needed(batch) & ~formats:
+        return None
+    try:
+        return body[: len(body) - len(batch)] + convert(batch, formats)
+    except (InvalidFrame, NotSupported) as error:
+        _log.warning("an entry cannot be converted for an older client: %s", error)
+        return None
+
+
+class OpenedEntry:
+    """Caches the last decoded entry, so that an entry split among consumers is decompressed only
+    once.
+    """
+
+    __slots__ = ("_entry", "_view")
+
+    def __init__(self) -> None:
+        self._entry: StoredEntry | None = None
+        self._view: EntryView | None = None
+
+    def view(self, entry: StoredEntry) -> EntryView:
+        """Return the decoded entry, from the cache if possible.
+
+        Raises InvalidFrame if the entry is malformed.
+        """
+        if entry is not self._entry or self._view is None:
+            self._view = entry.view()
+            self._entry = entry
+        return self._view
+
+    def forget(self) -> None:
+        self._entry = self._view = None

@@ -1,0 +1,177 @@
+"""Reads the log for a subscription, and skips the messages that its filter rejects.
+
+Skipped messages count as acknowledged. Filtering yields to the event loop after a fixed amount of
+work (`TURN_STEPS`), even in the middle of a batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from broker.selector import MessageFilter
+from broker.topic.log.compacted_entry import CompactedEntry
+from broker.topic.log.log_reader import LogReader
+from broker.topic.log.priority_reader import PriorityReader
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.cursor import Cursor, full_mask
+from ledger.position import Position
+from magnetar.entry import EntryView
+from magnetar.errors import InvalidFrame
+
+TURN_STEPS = 5_000
+"""The number of filter steps after which dispatch yields to the event loop.
+
+A step evaluates one value or operator for one message, or reads a few bytes of its properties. It
+takes about 1 µs on a busy core.
+"""
+PROPERTY_BYTES_PER_STEP = 16
+COMPARISONS_PER_STEP = 1_600
+"""How many character comparisons count as one filter step, for LIKE patterns with `_`."""
+ENTRY_COST_BYTES = 100
+"""The fixed overhead of dispatching an entry, in bytes. It is added to the entry's size when the
+dispatch budget is charged.
+"""
+
+
+class FilterHost(Protocol):
+    """The members of `Subscription` that `FilteredLog` uses."""
+
+    cursor: Cursor
+
+    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
+        """Acknowledge messages that the filter rejected."""
+
+    def acknowledge_removed(self, first: int, end: int) -> None:
+        """Acknowledge a range of ordinals whose messages compaction has removed."""
+
+
+class FilteredLog:
+    """A `LogReader` with an optional filter."""
+
+    def __init__(self, reader: LogReader, host: FilterHost, wake: Callable[[], None]) -> None:
+        self.source: LogReader | PriorityReader = reader
+        self._host = host
+        self._wake = wake
+        self.filter: MessageFilter | None = None
+        self._steps = TURN_STEPS
+        self._entry: StoredEntry | None = None
+        self._view: EntryView | None = None
+        self._index = 0
+        self._unwanted = 0
+        self._end_ordinal = 0
+
+    @property
+    def problem(self) -> str | None:
+        """The reason why reading is blocked, or None."""
+        return self.source.problem
+
+    @problem.setter
+    def problem(self, problem: str | None) -> None:
+        self.source.problem = problem
+
+    def seek(self, after: Position) -> None:
+        """Continue reading after this position."""
+        self._end_ordinal = 0
+        self._forget()
+        self.source.seek(after)
+
+    def close(self) -> None:
+        """Stop reading and drop what was read ahead."""
+        self._forget()
+        self.source.close()
+
+    @property
+    def at_end(self) -> bool:
+        """Whether all stored entries have been returned."""
+        return self._entry is None and self.source.at_end
+
+    @property
+    def is_filtering(self) -> bool:
+        """Whether an entry was read, and waits for the filter to finish."""
+        return self._entry is not None
+
+    @property
+    def filtered(self) -> StoredEntry | None:
+        """The entry that waits for the filter to finish."""
+        return self._entry
+
+    def begin_turn(self) -> None:
+        """Start a new round of dispatch, in which the filter may do up to `TURN_STEPS` steps of
+        work.
+        """
+        self._steps = TURN_STEPS
+
+    def next(self) -> StoredEntry | None:
+        """Return the next entry that has a matching message, or None if none is available yet."""
+        if self.filter is None:
+            return self._read()
+        while True:
+            if self._entry is None and not self._open():
+                return None
+            if not self._decide(self.filter):
+                self._wake()
+                return None
+            entry, unwanted = self._entry, self._unwanted
+            assert entry is not None
+            self._forget()
+            self._host.acknowledge_skipped(entry, unwanted)
+            if unwanted != full_mask(entry.count):
+                return entry
+
+    def _read(self) -> StoredEntry | None:
+        entry = self.source.next()
+        if entry is not None:
+            if isinstance(entry, CompactedEntry):
+                first = max(entry.since, self._end_ordinal)
+                self._host.acknowledge_removed(first, entry.first_ordinal)
+            self._end_ordinal = entry.first_ordinal + entry.count
+        return entry
+
+    def _forget(self) -> None:
+        self._entry = self._view = None
+        self._index = self._unwanted = 0
+
+    def _open(self) -> bool:
+        self._entry = self._read()
+        if self._entry is None:
+            return False
+        self._view = self._entry.view()
+        return True
+
+    def _decide(self, wanted: MessageFilter) -> bool:
+        """Apply the filter to the current entry.
+
+        Return False if filtering must yield to the event loop before the entry is finished.
+        """
+        entry, view = self._entry, self._view
+        assert entry is not None and view is not None
+        if self._steps <= 0:
+            return False
+        cost = wanted.steps + _texts_cost(view, wanted) // entry.count
+        start = self._index
+        stop = min(entry.count, start + max(self._steps // cost, 1))
+        unwanted = bytearray(b"0") * (stop - start)
+        try:
+            for index in range(start, stop):
+                if entry.removed >> index & 1 or not wanted.wants(view, index):
+                    unwanted[index - start] = 49
+        except InvalidFrame:
+            # Deliver the undecodable entry, so that the consumer sees the error.
+            self._unwanted = 0
+            self._index = entry.count
+            return True
+        self._unwanted |= int(bytes(reversed(unwanted)), 2) << start
+        self._steps -= (stop - start + 1) * cost
+        self._index = stop
+        return stop == entry.count
+
+
+def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
+    """Return the cost of reading and matching the entry's strings, in filter steps."""
+    header = view.header
+    texts_bytes = header.properties_bytes + header.columns_bytes
+    return (
+        header.properties_bytes // PROPERTY_BYTES_PER_STEP
+        + texts_bytes * wanted.wildcards // COMPARISONS_PER_STEP
+    )

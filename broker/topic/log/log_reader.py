@@ -1,0 +1,196 @@
+"""Reads a topic's log for one subscription, from the tail cache or by reading ahead."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from broker.settings import BrokerLimits
+from broker.topic.log.compacted_log import ReadableLog
+from broker.topic.log.holes import LOST
+from broker.topic.log.stored_entry import StoredEntry
+from ledger.position import Position
+from magnetar.errors import CorruptRecord, MagnetarError
+from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import Clock
+
+LOST_RETRY_S = 10.0
+"""The interval at which a lost entry is read again and the loss is reported to consumers."""
+NO_LIMIT = 1 << 63
+
+
+class LogReader:
+    """Returns the entries before the first open transaction, reading ahead in the background.
+
+    If `next` returns None because a read is needed, `wake` is called when the read completes. One
+    read of up to `read_ahead_bytes` runs at a time.
+
+    If entries are lost, the reader stops and calls `on_held_up` with the reason every
+    `LOST_RETRY_S`. It continues once an operator has skipped the lost messages. To detect this, it
+    calls `given_up_below`, which returns the number of the first message after the skipped ones.
+    """
+
+    def __init__(
+        self,
+        log: ReadableLog,
+        limits: BrokerLimits,
+        clock: Clock,
+        wake: Callable[[], None],
+        given_up_below: Callable[[], int] = lambda: 0,
+        on_held_up: Callable[[str], None] = lambda _reason: None,
+    ) -> None:
+        self._on_held_up = on_held_up
+        self._given_up_below = given_up_below
+        self._next_ordinal = 0
+        self.log = log
+        self._limits = limits
+        self._clock = clock
+        self._wake = wake
+        self._buffer: deque[StoredEntry] = deque()
+        self._buffered_bytes = 0
+        self._ledger_id = -1
+        self._entry_id = -1
+        self._task: asyncio.Task[None] | None = None
+        self.problem: str | None = None
+        self.limit = NO_LIMIT
+        """`next` returns no entry from this ordinal on."""
+        self._refused_ordinal = -1
+        self._unstable_ordinal = -1
+        """The ordinal of an entry that was read too early. Reads wait until it is stable."""
+
+    def seek(self, after: Position) -> None:
+        """Continue reading after this position."""
+        self.close()
+        self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
+        self._next_ordinal = 0
+
+    def read_again(self) -> None:
+        """Drop what was read ahead, and continue at the same position."""
+        self.seek(Position(LedgerId(self._ledger_id), EntryId(self._entry_id)))
+
+    @property
+    def at_end(self) -> bool:
+        """Whether all stored entries have been returned."""
+        last = self.log.last_position
+        return not self._buffer and (self._ledger_id, self._entry_id) >= (
+            last.ledger_id,
+            last.entry_id,
+        )
+
+    @property
+    def stopped_at(self) -> int | None:
+        """The next ordinal if all entries before `limit` have been returned, and otherwise None."""
+        ordinal = self.log.end_ordinal if self.at_end else self._refused_ordinal
+        return ordinal if ordinal >= self.limit else None
+
+    def close(self) -> None:
+        """Stop reading and drop what was read ahead."""
+        self._refused_ordinal = self._unstable_ordinal = -1
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        self._buffer.clear()
+        self._buffered_bytes = 0
+
+    def next(self) -> StoredEntry | None:
+        """Return the next entry and advance, or return None if the entry is not in memory."""
+        if self._buffer:
+            if self._buffer[0].first_ordinal >= self.limit:
+                self._refused_ordinal = self._buffer[0].first_ordinal
+                return None
+            entry = self._buffer.popleft()
+            self._buffered_bytes -= len(entry.body)
+            if self._task is None and self._buffered_bytes < self._limits.read_ahead_bytes // 2:
+                newest = self._buffer[-1] if self._buffer else entry
+                self._read_after(newest.ledger_id, newest.entry_id)
+        else:
+            cached = self.log.cached(self._ledger_id, self._entry_id + 1)
+            if cached is None:
+                if self._task is None:
+                    self._read_after(self._ledger_id, self._entry_id)
+                return None
+            if cached.first_ordinal >= min(self.limit, self.log.transactions.open_from):
+                self._refused_ordinal = cached.first_ordinal
+                return None
+            entry = cached
+        self._ledger_id, self._entry_id = entry.ledger_id, entry.entry_id
+        return entry
+
+    def _read_after(self, ledger_id: int, entry_id: int) -> None:
+        after = Position(LedgerId(ledger_id), EntryId(entry_id))
+        if after >= self.log.last_position:
+            return
+        if self._unstable_ordinal >= self.log.transactions.open_from:
+            if not self._buffer:
+                self._refused_ordinal = self._unstable_ordinal
+            return
+        if self.log.cached(ledger_id, entry_id + 1) is not None:
+            return
+        self._task = asyncio.get_running_loop().create_task(self._read(after))
+
+    async def _read(self, after: Position) -> None:
+        while True:
+            try:
+                found = await self.log.read(
+                    after, self._limits.read_ahead_entries, self._limits.read_ahead_bytes
+                )
+                self.problem = None
+                break
+            except LOST as error:
+                behind = await self._wait_for_skip(after, error)
+                if behind is not None:
+                    after = behind
+            except MagnetarError as error:
+                # The entries are unavailable, not lost: retry, and never skip them.
+                self.problem = f"cannot read after {after}: {error}"
+                await self._clock.sleep(self._limits.read_retry_s)
+                if isinstance(error, CorruptRecord):  # this may last until an operator skips them
+                    with suppress(MagnetarError):
+                        after = max(after, await self.log.before_ordinal(self._given_up_below()))
+        self._task = None
+        self._buffer.extend(stable := self.log.stable(found))
+        self._buffered_bytes += sum(len(entry.body) for entry in stable)
+        if len(stable) < len(found):
+            self._unstable_ordinal = found[len(stable)].first_ordinal
+        if stable:
+            self._next_ordinal = stable[-1].end_ordinal
+        if found:
+            self._wake()
+        elif after > Position(LedgerId(self._ledger_id), EntryId(self._entry_id)):
+            # The end of the log was lost, and given up.
+            self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
+
+    async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:
+        """Wait until an operator skips the lost entries, and return the position after which to
+        read on.
+
+        Return None if it is time to retry the failed read instead. A copy of the lost entries may
+        have become available again.
+        """
+        try:
+            hole = await self.log.hole_after(after, error)
+        except MagnetarError as unknown:
+            self.problem = f"cannot read after {after}: {unknown}"
+            await self._clock.sleep(self._limits.read_retry_s)
+            return None
+        following, last = hole.following, self.log.last_position
+        end = self.log.end_ordinal if following is None else following.first_ordinal
+        messages = self.log.gaps.count(max(self._next_ordinal, self._given_up_below()), end)
+        attempts_left = LOST_RETRY_S / self._limits.read_retry_s
+        while self._given_up_below() < end:
+            if self.problem is None or attempts_left <= 0:
+                self.problem = (
+                    f"{hole}; to skip their messages (at most {messages}), acknowledge all earlier"
+                    " ones and run `magnetar admin subscriptions skip`"
+                )
+                self._on_held_up(self.problem)
+            if attempts_left <= 0:
+                return None
+            attempts_left -= 1
+            await self._clock.sleep(self._limits.read_retry_s)
+        self.problem = None
+        if following is None:
+            return last
+        return Position(LedgerId(following.ledger_id), EntryId(following.entry_id - 1))

@@ -1,0 +1,50 @@
+"""Caches the newest entries of all topics, so that caught-up consumers need no reads from
+bookies.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+from broker.topic.log.stored_entry import StoredEntry
+
+ENTRY_OVERHEAD_BYTES = 300
+"""The memory that an entry uses besides its body, so that tiny entries count towards the limit."""
+
+
+class TailCache:
+    """A FIFO cache limited in bytes. Ledger ids are unique, so keys need no topic name."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        self._limit_bytes = limit_bytes
+        self._entries: OrderedDict[tuple[int, int], StoredEntry] = OrderedDict()
+        self.size_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def put(self, entry: StoredEntry) -> None:
+        """Add the entry, evicting the oldest ones if necessary."""
+        key = (entry.ledger_id, entry.entry_id)
+        if key in self._entries:
+            return
+        self._entries[key] = entry
+        self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
+        while self.size_bytes > self._limit_bytes and self._entries:
+            self._evict(next(iter(self._entries)))
+
+    def evict_before(self, time_ms: int) -> None:
+        """Evict the oldest entries, up to the first one that was appended at or after this time."""
+        while self._entries and next(iter(self._entries.values())).append_time_ms < time_ms:
+            self._evict(next(iter(self._entries)))
+
+    def evict_ledger(self, ledger_id: int, entries: int) -> None:
+        """Evict what is left of a ledger with this number of entries."""
+        while (ledger_id, entries := entries - 1) in self._entries:
+            self._evict((ledger_id, entries))
+
+    def _evict(self, key: tuple[int, int]) -> None:
+        self.size_bytes -= len(self._entries.pop(key).body) + ENTRY_OVERHEAD_BYTES
+
+    def get(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
+        return self._entries.get((ledger_id, entry_id))

@@ -1,0 +1,572 @@
+"""A topic's log in terms of messages: assigns ordinals and append times, and searches by them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cached_property
+from typing import NamedTuple
+
+from broker.api.requests import InitialPosition, MessagePosition
+from broker.topic.log.chunk_positions import first_chunk
+from broker.topic.log.compacted_blocks import CompactedBlocks
+from broker.topic.log.holes import LOST, Hole, hole_at
+from broker.topic.log.log_index import LogIndex
+from broker.topic.log.memory_log import AnyLog
+from broker.topic.log.stored_entry import AbortedEntry, ErasedEntry, StoredEntry, parse_stored
+from broker.topic.log.tail_cache import TailCache
+from broker.topic.state.offset_state import OffsetState
+from broker.topic.state.priority_index import PriorityIndex
+from broker.topic.state.replication_state import Copied
+from broker.topic.state.transaction_state import TransactionState
+from ledger.log_entry import LogEntry
+from ledger.managed_log import ManagedLog
+from ledger.position import BEFORE_FIRST, Position
+from magnetar.entry import Prefix, ScheduleMark, encode_prefix, parse_header, parse_prefix
+from magnetar.errors import (
+    EntryNotFound,
+    InvalidArgument,
+    LedgerError,
+    LedgerNotFound,
+    MagnetarError,
+)
+from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Buffer
+from metadata.compaction import CompactedRun
+from metadata.gaps import Gaps
+from metadata.layouts import Marks
+
+OnStored = Callable[[StoredEntry | MagnetarError], None]
+
+NEAR_END_ENTRIES = 4
+"""How many entries before the end of a ledger a binary search makes its first probe.
+
+Many searches look for a subscription's cursor, which is near the end if the consumers keep up.
+"""
+
+
+class _Appended(NamedTuple):
+    """An append that is not confirmed yet."""
+
+    first_ordinal: int
+    messages: int
+    append_time_ms: int
+    body: bytes
+    on_stored: OnStored
+    mark: ScheduleMark | None
+
+
+class TopicLog:
+    """A topic's log: appends batches, and finds entries by ordinal (message number) and by time.
+
+    Each batch is stored behind a prefix with the broker's metadata. `next_ordinal` is the first
+    ordinal of the next append. `end_ordinal` is the ordinal after the last confirmed message.
+    Consumers see only messages below `stable_ordinal`. Reads return an entry of an aborted
+    transaction with all its messages `removed`, and mark those that compaction has erased.
+    """
+
+    def __init__(self, log: AnyLog, cache: TailCache, clock: Clock) -> None:
+        self.managed = log
+        self._cache = cache
+        self._clock = clock
+        self.epoch = log.owner.epoch
+        self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
+        """Differs for each load of the topic. The epoch alone goes back in a restore."""
+        self._pending: deque[_Appended] = deque()
+        self.next_ordinal = 0
+        self.end_ordinal = 0
+        self.append_time_ms = 0
+        self.fired = ScheduleMark(-1, -1)
+        """The due time and sequence number of the last delayed message stored in the log.
+
+        Delayed messages are appended in order of due time and sequence number. All delayed messages
+        that sort before this value are therefore in the log too.
+        """
+        self.pending_bytes = 0
+        self.appended_bytes = 0
+        """The total size of the entries that this owner has appended, including unconfirmed
+        ones."""
+        self.index = LogIndex(log)
+        self.offsets = OffsetState()
+        self.transactions = TransactionState()
+        self.priorities = PriorityIndex()
+        self.on_entry: Callable[[StoredEntry], None] | None = None
+        """Called with each confirmed entry, before the append's own callback."""
+        self._hole: Hole | None = None
+        """The most recently found range of lost entries. It is cached because other readers will
+        need it too.
+        """
+
+    @property
+    def last_position(self) -> Position:
+        """The position of the last confirmed entry, or (-1, -1) if there is none."""
+        return self.managed.last_confirmed
+
+    @property
+    def stable_ordinal(self) -> int:
+        """The ordinal below which no message is part of an open transaction (X5)."""
+        return min(self.end_ordinal, self.transactions.open_from)
+
+    @property
+    def visible_end(self) -> int:
+        """The ordinal after the last message that consumers get."""
+        aborted, end = self.transactions.aborted, self.stable_ordinal
+        while (earlier := aborted.last_outside(self.gaps.end_before(end) - 1) + 1) < end:
+            end = earlier
+        return end
+
+    @property
+    def gaps(self) -> Gaps:
+        """The ordinals that were skipped after restores. They change only while the topic loads."""
+        return self.managed.record.gaps
+
+    @property
+    def has_had_messages(self) -> bool:
+        """Whether a message was appended. A new topic may begin with a gap."""
+        return self.messages_between(0, self.next_ordinal) > 0
+
+    def messages_between(self, first: int, end: int) -> int:
+        """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
+        return self.managed.record.gaps.count(first, end)
+
+    @property
+    def layout_marks(self) -> Marks:
+        """The ordinals at which the layout epochs of a resized topic begin in this partition."""
+        return self.managed.record.layout_marks
+
+    @property
+    def compacted_run(self) -> CompactedRun | None:
+        return self.managed.record.compaction.run
+
+    @cached_property
+    def compacted_blocks(self) -> CompactedBlocks:
+        assert isinstance(self.managed, ManagedLog), "only persistent topics are compacted"
+        return CompactedBlocks(self.managed)
+
+    @property
+    def pending_entries(self) -> int:
+        return len(self._pending)
+
+    def unconfirmed(self) -> list[StoredEntry]:
+        """Return the entries that are being written. They have no position yet."""
+        return [
+            StoredEntry(-1, -1, one.first_ordinal, one.messages, one.append_time_ms, one.body)
+            for one in self._pending
+        ]
+
+    def resume(
+        self, next_ordinal: int, append_time_ms: int, mark: ScheduleMark | None = None
+    ) -> None:
+        """Restore the counters from a checkpoint or a replayed entry."""
+        if mark is not None:
+            self.fired = max(self.fired, mark)
+        self.next_ordinal = self.end_ordinal = max(self.next_ordinal, next_ordinal)
+        self.append_time_ms = max(self.append_time_ms, append_time_ms)
+        self.index.end_ordinal = self.end_ordinal
+
+    def restore_ledger_sizes(self) -> None:
+        """Record the sizes of the ledgers that the previous owner left open.
+
+        Call it after replay.
+        """
+        for info in self.managed.record.ledgers:
+            known = self.index.totals_of(info.ledger_id)
+            if known is not None and self.index.is_whole(info):
+                self.managed.set_ledger_size(info.ledger_id, known[1])
+
+    def append(
+        self,
+        batch: Buffer,
+        count: int,
+        on_stored: OnStored,
+        mark: ScheduleMark | None = None,
+        copied: Copied | None = None,
+        origin_time_ms: int = 0,
+    ) -> None:
+        """Append one batch. The `on_stored` callbacks are called in the order of the appends.
+
+        If the batch consists of delayed messages that have become due, `mark` is the due time and
+        sequence number of its last message.
+
+        For a batch replicated from another cluster, `copied` identifies its origin.
+        `origin_time_ms`, if known, becomes the batch's append time. A seek by time then selects the
+        same messages in every cluster (G10).
+
+        Append times never decrease, even if the clock goes back or a new owner's clock is behind.
+        """
+        now_ms = self._clock.wall_ms()
+        time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
+        if time_ms > self.append_time_ms:
+            self.append_time_ms = time_ms
+        self.offsets.appended(batch, self.append_time_ms)
+        first = self.next_ordinal
+        origin, number = copied or (None, -1)
+        prefix = Prefix(self.epoch, self.append_time_ms, first, number, origin, mark)
+        body = encode_prefix(prefix) + batch
+        self.next_ordinal = first + count
+        self.pending_bytes += len(body)
+        self.appended_bytes += len(body)
+        self.managed.last_append_ms = max(self.append_time_ms, now_ms)
+        self._pending.append(_Appended(first, count, self.append_time_ms, body, on_stored, mark))
+        self.managed.append(body, self._appended)
+
+    def _appended(self, result: Position | LedgerError) -> None:
+        first, count, append_time_ms, body, on_stored, mark = self._pending.popleft()
+        self.pending_bytes -= len(body)
+        if isinstance(result, MagnetarError):
+            on_stored(result)
+            return
+        entry = StoredEntry(result.ledger_id, result.entry_id, first, count, append_time_ms, body)
+        assert first == self.end_ordinal, "receipts follow the order of the log"
+        self.end_ordinal = first + count
+        self.index.stored(result.ledger_id, result.entry_id, first, self.end_ordinal, len(body))
+        if mark is not None:
+            self.fired = mark
+        if entry.is_extended:
+            batch = parse_prefix(body)[1]
+            self.priorities.stored(result.ledger_id, result.entry_id, batch, parse_header(batch))
+        self._cache.put(entry)
+        if self.on_entry is not None:
+            self.on_entry(entry)
+        on_stored(entry)
+
+    def evict_from_cache(self) -> None:
+        for info in self.managed.record.ledgers:
+            self._cache.evict_ledger(info.ledger_id, self.managed.entries_of(info))
+
+    def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
+        """Return the entry if it is in the tail cache, otherwise None."""
+        entry = self._cache.get(ledger_id, entry_id)
+        if entry is None or entry.first_ordinal < self.transactions.known_from:
+            return None
+        if entry.first_ordinal < self.managed.record.compaction.erased_below:
+            return None
+        return self._checked(entry) if self.transactions.aborted else entry
+
+    def _checked(self, entry: StoredEntry) -> StoredEntry:
+        return AbortedEntry(entry) if entry.first_ordinal in self.transactions.aborted else entry
+
+    async def _without_erased(self, entries: list[StoredEntry]) -> list[StoredEntry]:
+        if self.managed.record.compaction.erased_below:
+            return await self.compacted_blocks.without_erased(entries)
+        return entries
+
+    async def read(self, after: Position, max_entries: int, max_bytes: int) -> list[StoredEntry]:
+        """Read the confirmed entries that follow `after`. The result is empty only at the end."""
+        while True:
+            known_from = self.transactions.known_from
+            bodies = await self.read_bodies(after, max_entries, max_bytes)
+            found = await self._without_erased(
+                [parse_stored(entry.position, entry.body) for entry in bodies]
+            )
+            if known_from == self.transactions.known_from:  # or else they may be deleted by now
+                return [*map(self._checked, found)] if self.transactions.aborted else found
+
+    def stable(self, entries: list[StoredEntry]) -> list[StoredEntry]:
+        """Return the entries before the first open transaction. They must have just been read."""
+        open_from = self.transactions.open_from
+        if entries and entries[-1].first_ordinal >= open_from:
+            return [one for one in entries if one.first_ordinal < open_from]
+        return entries
+
+    async def read_stable(
+        self, after: Position, max_entries: int, max_bytes: int
+    ) -> list[StoredEntry]:
+        """Like `read`, but end at `stable_ordinal`."""
+        return self.stable(await self.read(after, max_entries, max_bytes))
+
+    async def read_bodies(
+        self, after: Position, max_entries: int, max_bytes: int
+    ) -> list[LogEntry]:
+        """Read the confirmed entries that follow `after`, without parsing them."""
+        start = max(
+            Position(after.ledger_id, EntryId(after.entry_id + 1)), self.managed.first_position
+        )
+        if start > self.managed.last_confirmed:
+            return []
+        return await self.managed.read(start, max_entries, max_bytes)
+
+    async def entry_at(self, ledger_id: int, entry_id: int) -> StoredEntry:
+        """Read an entry whose id a client has supplied.
+
+        Raises InvalidArgument unless the entry belongs to this topic, so that clients cannot read
+        the ledgers of other topics.
+        """
+        cached = self.cached(ledger_id, entry_id)
+        if not self.has_ledger(ledger_id):
+            raise self._unknown_id(ledger_id, entry_id)
+        if cached is not None:
+            return cached
+        wanted = Position(LedgerId(ledger_id), EntryId(entry_id))
+        if entry_id >= 0 and wanted <= self.managed.last_confirmed:
+            found = await self.managed.read(wanted, 1, 1)
+            if found and found[0].position == wanted:
+                (entry,) = await self._without_erased([parse_stored(wanted, found[0].body)])
+                if entry.first_ordinal >= self.transactions.known_from:  # or else it is deleted
+                    return self._checked(entry)
+        raise self._unknown_id(ledger_id, entry_id)
+
+    def _unknown_id(self, ledger_id: int, entry_id: int) -> InvalidArgument:
+        may_be_lost = ledger_id < self.gaps.restored_below
+        return InvalidArgument(
+            f"invalid message id: {ledger_id}:{entry_id} is not a message of this topic"
+            + (", or it was lost in a restore; use a time instead" if may_be_lost else "")
+        )
+
+    async def entry_of(self, position: MessagePosition) -> StoredEntry:
+        """Like `entry_at`, but also raise InvalidArgument if the entry has another append time."""
+        entry = await self.entry_at(position.ledger_id, position.entry_id)
+        if position.append_time_ms not in (0, entry.append_time_ms):
+            raise InvalidArgument(
+                f"message {entry.ledger_id}:{entry.entry_id} was received before the cluster was"
+                " restored, and its id now belongs to another message; do not use it"
+            )
+        return entry
+
+    async def last_message(self) -> MessagePosition | None:
+        """Return the position of the newest message that consumers get, or None."""
+        if (entry := await self.last_entry()) is None:
+            return None
+        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
+
+    async def last_entry(self) -> StoredEntry | None:
+        """Return the newest entry of which consumers get a message, or None."""
+        if not isinstance(entry := await self._last_visible(), ErasedEntry) or entry.present:
+            return entry
+        kept = await self.compacted_blocks.last_kept()
+        return kept if kept is not None and self.has_ledger(kept.ledger_id) else None
+
+    async def _last_visible(self) -> StoredEntry | None:
+        if (end := self.visible_end) < self.gaps.end_before(self.end_ordinal):
+            entry = await self.next_readable(await self.before_ordinal(end - 1))
+            return entry if entry is not None and entry.first_ordinal < end else None
+        last = self.last_position
+        if last.entry_id < 0 or not self.has_ledger(last.ledger_id):
+            return None
+        return await self.entry_at(last.ledger_id, last.entry_id)
+
+    def has_ledger(self, ledger_id: int) -> bool:
+        return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
+
+    def was_trimmed(self, ledger_id: int) -> bool:
+        """Return whether the ledger is older than the topic's oldest remaining ledger.
+
+        A result of True means that the ledger was trimmed, or that it never belonged to the topic.
+        """
+        record = self.managed.record
+        oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
+        return ledger_id < oldest
+
+    async def before_ordinal(self, ordinal: int) -> Position:
+        """Return the position just before the entry that holds the message with the number
+        `ordinal`.
+
+        If the message was deleted, return the position just before the next remaining entry.
+        """
+        if ordinal >= self.end_ordinal:
+            return self.last_position
+        return await self._before(lambda entry: entry.end_ordinal <= ordinal)
+
+    async def before_time(self, time_ms: int) -> Position:
+        """Return the position just before the first entry appended at or after `time_ms`."""
+        return await self._before(lambda entry: entry.append_time_ms < time_ms)
+
+    async def ordinal_after(self, position: Position) -> int:
+        """Return the ordinal (message number) of the first readable message after `position`."""
+        following = await self.next_stored(position)
+        return self.end_ordinal if following is None else following.first_ordinal
+
+    async def next_readable(self, after: Position) -> StoredEntry | None:
+        """Return the next entry that is not lost, or None at the end of the log."""
+        try:
+            found = await self.read(after, 1, 1)
+        except LOST as error:
+            return (await self.hole_after(after, error)).following
+        return found[0] if found else None
+
+    async def next_stored(self, after: Position) -> StoredEntry | None:
+        """Like `next_readable`, but mark no message as removed, so do not deliver the entry.
+
+        It works even if a restore has lost the compacted run that says what is erased.
+        """
+        try:
+            found = await self.read_bodies(after, 1, 1)
+        except LOST as error:
+            return (await self.stored_hole_after(after, error)).following
+        return parse_stored(found[0].position, found[0].body) if found else None
+
+    async def last_stored(self) -> StoredEntry | None:
+        """Return the last entry like `next_stored`, or None if there is none or it is lost."""
+        last = self.last_position
+        return await self.next_stored(Position(last.ledger_id, EntryId(last.entry_id - 1)))
+
+    async def hole_after(self, position: Position, error: MagnetarError) -> Hole:
+        """Return the range of lost entries that starts right after `position`.
+
+        `error` is the error that reading the first of these entries raised.
+        """
+        known = await self.stored_hole_after(position, error)
+        if known.following is None:
+            return known
+        (following,) = await self._without_erased([known.following])
+        return replace(known, following=self._checked(following))
+
+    async def stored_hole_after(self, position: Position, error: MagnetarError) -> Hole:
+        """Like `hole_after`, but return the following entry as `next_stored` does."""
+        first = self.managed.position_after(position)
+        known = self._hole
+        if known is None or known.first != first or known.following is None:
+            known = await self._hole_from(first, error)
+        return known
+
+    async def _hole_from(self, first: Position, error: MagnetarError) -> Hole:
+        while True:
+            last = self.last_position
+            known = self._hole = await hole_at(self.managed, first, error)
+            # An entry that was stored meanwhile is not lost. The next pass ends at that entry.
+            if known.following is not None or last == self.last_position:
+                return known
+
+    async def first_ordinal_of(self, ledger_id: LedgerId) -> int | None:
+        """Return the ordinal of a ledger's first message, or None if the ledger is empty.
+
+        If the first entry is lost, return the ordinal of the next readable message.
+        """
+        known = self.index.first_ordinal_of(ledger_id)
+        if known is None:
+            entry = await self._entry(ledger_id, 0)
+            if entry is None:
+                return None
+            known = entry.first_ordinal
+            if (entry.ledger_id, entry.entry_id) == (ledger_id, 0):
+                self.index.set_first_ordinal(ledger_id, known)
+        return known
+
+    async def first_stored_ordinal(self) -> int | None:
+        """Return the ordinal below which the log is deleted, or None if its first entry is lost."""
+        ledgers = self.managed.record.ledgers
+        if not ledgers or not self.managed.entries_of(ledgers[0]):
+            return self.end_ordinal
+        await self.first_ordinal_of(ledgers[0].ledger_id)
+        # Use only the exact ordinal, so that lost entries are never skipped silently.
+        return self.index.first_ordinal_of(ledgers[0].ledger_id)
+
+    def forget_ledgers(self) -> None:
+        """Remove trimmed ledgers from the index."""
+        ledgers = self.managed.record.ledgers
+        self.index.forget(info.ledger_id for info in ledgers)
+        first = self.index.first_ordinal_of(ledgers[0].ledger_id) if ledgers else None
+        self.transactions.forget_below(first or 0)
+        self.forget_priorities()
+        if self.offsets.is_indexed and self.compacted_run is None:
+            self.offsets.forget_marks(first or 0)
+
+    def forget_priorities(self) -> None:
+        if self.priorities.priorities:
+            self.priorities.forget_except({one.ledger_id for one in self.managed.record.ledgers})
+
+    async def _locate_or_next(self, position: MessagePosition) -> tuple[Position, int]:
+        wanted = (position.ledger_id, position.entry_id)
+        after = await self._before(lambda entry: (entry.ledger_id, entry.entry_id) < wanted)
+        entry = await self.next_stored(after)
+        if entry is None:
+            return after, await self.ordinal_after(after)
+        is_found = (entry.ledger_id, entry.entry_id) == wanted
+        index = min(max(position.batch_index, 0), entry.count - 1) if is_found else 0
+        return after, entry.first_ordinal + index
+
+    async def _before(self, earlier: Callable[[StoredEntry], bool]) -> Position:
+        """Return the position just before the first entry for which `earlier` returns False."""
+        while True:
+            trimmed = self.managed.record.trimmed_ledgers
+            try:
+                return await self._bisect(earlier)
+            except (LedgerNotFound, EntryNotFound):
+                if self.managed.record.trimmed_ledgers == trimmed:
+                    raise
+
+    async def _bisect(self, earlier: Callable[[StoredEntry], bool]) -> Position:
+        sizes = [
+            (info.ledger_id, size)
+            for info in self.managed.record.ledgers
+            if (size := self._entries_of(info.ledger_id, info.entries)) > 0
+        ]
+        low, high = 0, len(sizes)
+        while low < high:
+            middle = (low + high) // 2
+            first = await self._entry(sizes[middle][0], 0)
+            if first is not None and earlier(first):
+                low = middle + 1
+            else:
+                high = middle
+        if low == 0:
+            return BEFORE_FIRST
+        ledger_id, size = sizes[low - 1]
+        middle = max(size - NEAR_END_ENTRIES, 1)
+        low, high = 1, size
+        while low < high:
+            entry = await self._entry(ledger_id, middle)
+            if entry is not None and earlier(entry):
+                low = middle + 1
+            else:
+                high = middle
+            middle = (low + high) // 2
+        return Position(LedgerId(ledger_id), EntryId(low - 1))
+
+    def _entries_of(self, ledger_id: int, closed_entries: int) -> int:
+        last = self.managed.last_confirmed
+        if ledger_id == last.ledger_id:
+            return last.entry_id + 1
+        return max(closed_entries, 0)
+
+    async def _entry(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
+        cached = self._cache.get(ledger_id, entry_id)
+        if cached is not None:
+            return cached
+        wanted = Position(LedgerId(ledger_id), EntryId(entry_id))
+        if wanted > self.managed.last_confirmed:
+            return None
+        try:
+            found = await self.managed.read(wanted, 1, 1)
+        except LOST as error:
+            if not self.has_ledger(ledger_id):
+                raise  # trimmed meanwhile
+            if self._hole is None or not self._hole.contains(wanted):
+                return (await self._hole_from(wanted, error)).following
+            return self._hole.following
+        if not found or found[0].position != wanted:
+            return None
+        return parse_stored(wanted, found[0].body)
+
+    async def locate(
+        self,
+        position: MessagePosition | None,
+        initial: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool = True,
+    ) -> tuple[Position, int]:
+        """Find where to read for a start position or a seek.
+
+        Return the position after which to read, and the ordinal (message number) of the first
+        message to deliver. If the requested message was trimmed, the oldest remaining message is
+        used. Raises InvalidArgument for a message of another topic.
+        """
+        if position is not None and position.or_next:
+            return await self._locate_or_next(position)
+        if position is not None and not self.was_trimmed(position.ledger_id):
+            entry = await self.entry_of(position)
+            if inclusive:  # the id of a chunked message names its last chunk
+                entry = await first_chunk(entry, self)
+            ordinal = entry.first_ordinal + position.start_index(entry.count, inclusive)
+            return await self.before_ordinal(ordinal), ordinal
+        if position is not None or (publish_time_ms <= 0 and initial is InitialPosition.EARLIEST):
+            after = await self.before_ordinal(0)
+        elif publish_time_ms > 0:
+            after = await self.before_time(publish_time_ms)
+        else:
+            stable = self.stable_ordinal
+            return await self.before_ordinal(stable), stable
+        return after, await self.ordinal_after(after)

@@ -1,0 +1,136 @@
+"""Stores producers' delayed batches in the topic's schedule, and completes their receipts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import Enum
+
+from broker.api.requests import Receipt
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.resends import settle_if_known
+from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.deduplication import BatchInFlight, Source
+from broker.topic.state.schedule_positions import SchedulePositions
+from ledger.position import Position
+from magnetar.entry import EntryHeader, EntryView, with_delivery_times
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Buffer
+
+TIME_MAX_MS = 2**63 - 1
+
+
+class Verdict(Enum):
+    """The outcome of submitting a delayed batch."""
+
+    NEW = "new"
+    """The batch is being written."""
+    KNOWN = "known"
+    """The batch is a duplicate, and gets the original receipt."""
+    REFUSED = "refused"
+    """The topic is not accepting messages, and the producer gets an error."""
+
+
+class Intake:
+    """Handles the delayed batches of one topic.
+
+    For each stored batch, `on_stored` is called with its message count, its size, and the time at
+    which the write began.
+    """
+
+    def __init__(
+        self,
+        schedule: Schedule,
+        positions: SchedulePositions,
+        clock: Clock,
+        on_stored: Callable[[int, int, float], None],
+    ) -> None:
+        self._schedule = schedule
+        self._positions = positions
+        self._clock = clock
+        self._on_stored = on_stored
+
+    @property
+    def pending_bytes(self) -> int:
+        """The number of bytes that are being written to the schedule's ledger."""
+        return self._schedule.pending_bytes
+
+    @property
+    def congested(self) -> bool:
+        """Whether producers must wait because the memory for delayed messages is full."""
+        return self._schedule.congested
+
+    def in_flight(self, producer_name: str) -> BatchInFlight | None:
+        """Return the producer's newest delayed batch that is not stored yet, or None."""
+        source = self._positions.sources.get(producer_name)
+        return source.in_flight[-1] if source is not None and source.in_flight else None
+
+    def last_stored(self, producer_name: str) -> int:
+        """Return the producer's highest sequence id in the schedule, or -1 if there is none."""
+        source = self._positions.sources.get(producer_name)
+        return -1 if source is None else source.last_stored
+
+    def take(
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        batch: Buffer,
+        header: EntryHeader,
+        deduplicated: bool,
+        refuses: Callable[[], bool],
+    ) -> Verdict:
+        """Store a delayed batch in the topic's schedule.
+
+        The batch is not stored if it is a duplicate, or if the callback `refuses` returns True.
+        Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
+        """
+        times_ms = delivery_times(batch)
+        if min(times_ms) < 0:  # negative values are delays from now
+            now_ms = self._clock.wall_ms()
+            times_ms = [
+                min(now_ms - time_ms, TIME_MAX_MS) if time_ms < 0 else time_ms
+                for time_ms in times_ms
+            ]
+            batch = with_delivery_times(batch, times_ms)
+        receipt.scheduled = True
+        source = self._positions.sources.counterpart(session.source)
+        if deduplicated and settle_if_known(session, receipt, source, batch, header):
+            return Verdict.KNOWN
+        if refuses():
+            return Verdict.REFUSED
+        in_flight = source.push_batch(header)
+        began_s = self._clock.monotonic_s()
+
+        def stored(place: Position) -> None:
+            self._stored(session, receipt, source, in_flight, place)
+            self._on_stored(header.count, len(batch), began_s)
+
+        self._schedule.append(batch, times_ms, stored)
+        return Verdict.NEW
+
+    def _stored(
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        source: Source,
+        in_flight: BatchInFlight,
+        place: Position,
+    ) -> None:
+        self._positions.sources.stored(source, in_flight, place.ledger_id, place.entry_id)
+        session.settle(receipt, place.ledger_id, place.entry_id)
+        for waiting in in_flight.waiting:
+            waiting(place)
+
+
+def delivery_times(batch: Buffer) -> Sequence[int]:
+    """Return the delivery time of each message.
+
+    A negative value is a delay from now. The whole batch is also verified, so that decoding cannot
+    fail later, at delivery time. Raises InvalidArgument, InvalidFrame or NotSupported.
+    """
+    view = EntryView(batch, verify=False)
+    times_ms = view.delivery_times_ms()
+    if 0 in times_ms:
+        raise InvalidArgument("a batch cannot mix delayed and immediate messages; send two batches")
+    view.verify_messages()
+    return times_ms

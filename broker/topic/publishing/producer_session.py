@@ -1,0 +1,338 @@
+"""The broker's side of one producer. It takes batches, and returns receipts in the same order."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
+
+from broker.api.requests import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
+from broker.api.transactions import ProducerEpoch
+from broker.topic.publishing.unordered_ids import Content
+from broker.topic.state.deduplication import Source
+from broker.topic.state.producer_access import ProducerGrant
+from magnetar import request_id
+from magnetar.entry import EntryHeader
+from magnetar.errors import AlreadyClosed, MagnetarError
+from magnetar.runtime.network import Buffer
+from metadata.layouts import Layout
+from tenants.policies import TopicPolicies
+
+_log = logging.getLogger(__name__)
+
+
+class PublishHost(Protocol):
+    """The members of `Publishing` that `ProducerSession` uses."""
+
+    layout: Layout
+
+    @property
+    def name(self) -> str: ...
+
+    def publish(self, session: ProducerSession, batch: Buffer) -> None: ...
+
+    def producer_closed(
+        self, session: ProducerSession, *, permanently: bool, expected: bool = False
+    ) -> None: ...
+
+    def holds(self, session: ProducerSession) -> bool: ...
+
+    async def until_released(self, session: ProducerSession) -> None: ...
+
+    def pace_of(self, session: ProducerSession) -> Pace: ...
+
+    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source: ...
+
+    def sources_of(self, session: ProducerSession) -> tuple[Source, ...]: ...
+
+    async def restart_unless_resent(
+        self,
+        session: ProducerSession,
+        sequence_id: int,
+        is_resent: Callable[[Content], bool],
+        *,
+        delayed: bool,
+    ) -> bool: ...
+
+    def quota_refusal(self) -> MagnetarError | None: ...
+
+    @property
+    def policies(self) -> TopicPolicies: ...
+
+    def rate_debt_s(self) -> float: ...
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int: ...
+
+    def transaction_of(self, producer: ProducerEpoch) -> int: ...
+
+
+class Arrived(NamedTuple):
+    """A validated batch whose write has not started."""
+
+    receipt: Receipt
+    batch: Buffer
+    header: EntryHeader
+
+
+class ProducerSession:
+    """One open producer. Receipts from the same iteration of the event loop are sent together."""
+
+    __slots__ = (
+        "_ended",
+        "_flush_scheduled",
+        "_held_up",
+        "_host",
+        "_outstanding",
+        "_reply",
+        "barred",
+        "closed",
+        "grant",
+        "held",
+        "host",
+        "is_strict",
+        "keeps_partition",
+        "last_sequence_id",
+        "layout",
+        "max_message_size_bytes",
+        "on_held_up",
+        "on_outdated",
+        "on_pace",
+        "outdated",
+        "producer_epoch",
+        "protocol",
+        "schema_version",
+        "source",
+        "stops_at_refusal",
+        "topic_created_ms",
+    )
+
+    def __init__(
+        self,
+        host: PublishHost,
+        source: Source,
+        grant: ProducerGrant,
+        reply: OnReceipts,
+        ended: OnEnded,
+        max_message_size_bytes: int,
+    ) -> None:
+        self._host = host
+        self.source = source
+        self.grant = grant
+        self._reply = reply
+        self._ended = ended
+        self.producer_epoch = source.epoch
+        self.last_sequence_id = source.last_stored
+        self.max_message_size_bytes = max_message_size_bytes
+        self._outstanding: deque[Receipt] = deque()
+        self._flush_scheduled = False
+        self.held: deque[Arrived] = deque()
+        """Batches that wait so that the producer's sequence ids are stored in order.
+
+        Delayed and immediate batches go to different ledgers, whose writes can finish in any order.
+        A batch of one kind therefore waits here for pending writes of the other kind. All later
+        batches wait too.
+        """
+        self.closed = False
+        self._held_up = ""
+        self.on_held_up: Callable[[str], None] = lambda _reason: None
+        """Called once with each new reason why writes are blocked."""
+        self.on_pace: Callable[[], None] = lambda: None
+        """Called when the publish rate changes, or this producer's throttling starts or ends."""
+        self.barred = False
+        """Whether all further batches of this session are dropped.
+
+        This is set when a resent batch mixes duplicates with new messages. The broker does not
+        store such a batch. Storing a later batch would then put the producer's messages out of
+        order.
+        """
+        self.stops_at_refusal = False
+        """Whether a refused batch bars the session, because its client would send it again."""
+        self.is_strict = False
+        """Whether batches are always deduplicated, and are never queued for the publish rate.
+
+        `strict_ids` relies on both. The caller waits for `rate_debt_s` instead. For the same
+        reason, the session is congested while it has `held` batches.
+        """
+        self.host = self.protocol = ""
+        self.schema_version: int | None = None
+        """The number of the schema with which the producer was opened."""
+        self.topic_created_ms = 0
+        self.layout: Layout | None = None
+        """The layout by which the producer routes, or None if it chooses partitions itself."""
+        self.keeps_partition = False
+        self.outdated = False
+        """Whether new batches are refused, because the topic has had another layout (Z1)."""
+        self.on_outdated: Callable[[], None] = lambda: None
+
+    def set_layout(self, layout: Layout | None) -> None:
+        """Accept batches again, if this is the topic's layout."""
+        self.layout, self.outdated = layout, False
+        self.check_layout()
+
+    def check_layout(self) -> None:
+        """Refuse new batches from now on, if the topic's layout is not the producer's."""
+        mine, current = self.layout, self._host.layout
+        if mine is None or self.outdated:
+            return
+        # Epochs of different sites can be equal. In epoch 0, `grow` changes the size.
+        if mine.epoch != current.epoch or (mine.epoch and mine.partitions != current.partitions):
+            self.outdated = True
+            self.on_outdated()
+
+    @property
+    def stores_duplicates(self) -> bool:
+        return not self._host.policies.deduplication
+
+    @property
+    def topic(self) -> str:
+        """The topic's full name."""
+        return self._host.name
+
+    @property
+    def producer_name(self) -> str:
+        return self.source.name
+
+    @property
+    def topic_epoch(self) -> int:
+        """The topic epoch of an exclusive producer, or 0 for a shared producer."""
+        return self.grant.topic_epoch
+
+    @property
+    def outstanding(self) -> int:
+        """The number of batches whose receipts have not been sent."""
+        return len(self._outstanding)
+
+    def publish(self, batch: Buffer) -> None:
+        """Accept one batch. Its receipt is sent later.
+
+        A closed session drops the batch. Raises InvalidFrame if the batch is malformed. The caller
+        must then end the stream.
+        """
+        if not (self.closed or self.barred):
+            self._host.publish(self, batch)
+
+    @property
+    def congested(self) -> bool:
+        """Whether the caller must await `ready()` before it reads the next batch."""
+        return self._host.holds(self)
+
+    @property
+    def pace(self) -> Pace:
+        return self._host.pace_of(self)
+
+    def source_for(self, *, delayed: bool) -> Source:
+        """Return the state by which this producer's delayed or other batches are deduplicated."""
+        return self._host.source_of(self, delayed=delayed)
+
+    @property
+    def sources(self) -> tuple[Source, ...]:
+        """This producer's state in the log, and in the schedule if it has delayed a batch."""
+        return self._host.sources_of(self)
+
+    async def restart_unless_resent(
+        self, sequence_id: int, is_resent: Callable[[Content], bool], *, delayed: bool
+    ) -> bool:
+        """See `Renumbering.restart_unless_resent`."""
+        return await self._host.restart_unless_resent(self, sequence_id, is_resent, delayed=delayed)
+
+    def quota_refusal(self) -> MagnetarError | None:
+        """Return the error with which the backlog quota would reject a batch now, or None."""
+        return self._host.quota_refusal()
+
+    @property
+    def policies(self) -> TopicPolicies:
+        return self._host.policies
+
+    @property
+    def rate_debt_s(self) -> float:
+        """The time until the topic's publish rate has paid for the batches stored so far."""
+        return self._host.rate_debt_s()
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int:
+        """Return where the original of a duplicate begins, or -1 if it was deleted."""
+        return await self._host.first_ordinal_of(receipt)
+
+    def transaction_of(self, producer: ProducerEpoch) -> int:
+        """Return the id of a Kafka producer's transaction that is open in this topic, or 0."""
+        return self._host.transaction_of(producer)
+
+    async def ready(self) -> None:
+        """Wait until the topic can take more batches.
+
+        Raises AlreadyClosed if the session has ended.
+        """
+        await self._host.until_released(self)
+        if self.closed:
+            raise AlreadyClosed("the producer's session ended")
+
+    def expect(self, receipt: Receipt, batch: Buffer) -> None:
+        """Reserve a batch's place in the order of receipts. `settle` fills in the result later."""
+        if _log.isEnabledFor(logging.DEBUG):
+            receipt.request_id = request_id.of_batch(batch)
+        self._outstanding.append(receipt)
+
+    def settle(
+        self,
+        receipt: Receipt,
+        ledger_id: int = 0,
+        entry_id: int = -1,
+        error: MagnetarError | None = None,
+    ) -> None:
+        """Record a batch's outcome. Receipts are still sent in the order of the batches."""
+        receipt.ledger_id = ledger_id
+        receipt.entry_id = entry_id
+        receipt.error = error
+        receipt.settled = True
+        if receipt.request_id:
+            _log.debug(
+                "%s: %d messages of %r: %s",
+                self.topic,
+                receipt.count,
+                self.producer_name,
+                error or f"stored in entry {ledger_id}:{entry_id}",
+                extra={"request_id": receipt.request_id},
+            )
+        if not self._flush_scheduled and self._outstanding[0] is receipt:
+            self._flush_scheduled = True
+            asyncio.get_running_loop().call_soon(self.flush)
+
+    def flush(self) -> None:
+        """Send the completed receipts in order, stopping at the first pending receipt."""
+        self._flush_scheduled = False
+        if self.closed:
+            return
+        outstanding = self._outstanding
+        due: list[Receipt] = []
+        while outstanding and outstanding[0].settled:
+            due.append(outstanding.popleft())
+        if due:
+            self._reply(due)
+
+    def hold_up(self, reason: str) -> None:
+        """Report why writes are blocked. An empty reason means that writes have resumed."""
+        if reason != self._held_up:
+            self._held_up = reason
+            if reason:
+                self.on_held_up(reason)
+
+    def close(self, *, permanently: bool = False) -> None:
+        """Close the session from the client's side.
+
+        `permanently` is true if the client closed the producer, and false if it only disconnected.
+        Pending writes still complete.
+        """
+        if not self.closed:
+            self.closed = True
+            self._host.producer_closed(self, permanently=permanently)
+
+    def end(self, error: MagnetarError) -> None:
+        """End the session from the broker's side, after sending the completed receipts."""
+        if not self.closed:
+            self.flush()
+            self.closed = True
+            self._host.producer_closed(
+                self, permanently=False, expected=isinstance(error, CredentialsEnded)
+            )
+            self._ended(error)

@@ -1,0 +1,739 @@
+"""Manages a topic's producers, and appends their batches to the log.
+
+A batch is validated, checked for duplicates and appended. It is acknowledged once an ack quorum of
+bookies has stored it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from crc32c import crc32c
+
+from broker.api.requests import (
+    SHARED_ACCESS,
+    Access,
+    AccessMode,
+    ChecksumMismatch,
+    OnEnded,
+    OnReceipts,
+    Pace,
+    Receipt,
+)
+from broker.api.transactions import ProducerEpoch, Status
+from broker.settings import BrokerLimits
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import Meters
+from broker.topic.on_done import OnDone
+from broker.topic.publishing.delayed_intake import Intake, Verdict
+from broker.topic.publishing.producer_admission import ProducerAdmission
+from broker.topic.publishing.producer_session import Arrived, ProducerSession
+from broker.topic.publishing.publish_gate import PublishGate
+from broker.topic.publishing.renumbering import Renumbering
+from broker.topic.publishing.resends import settle_if_known
+from broker.topic.publishing.storage_watch import StorageWatch
+from broker.topic.publishing.throttle import PublishThrottle
+from broker.topic.publishing.unordered_ids import Content
+from broker.topic.schedule.schedule import Schedule, ScheduleCounters
+from broker.topic.state.deduplication import BatchInFlight, Deduplication, Source
+from broker.topic.state.producer_access import ProducerAccess, ProducerGrant
+from broker.topic.state.schedule_positions import SchedulePositions
+from broker.topic.state.state_records import StateRecord
+from broker.topic.traffic import TrafficCounter
+from ledger.position import Position
+from magnetar.concurrency.waiters import Waiters
+from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header, transaction_of
+from magnetar.entry.header import max_payload_bytes
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    InvalidFrame,
+    LayoutChanged,
+    MagnetarError,
+    MessageTooLarge,
+    NotSupported,
+    PartitionNotFound,
+    ProducerBusy,
+    ProducerFenced,
+    TransactionAborted,
+)
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Buffer
+from magnetar.topic import TopicName
+from metadata.layouts import Layout
+from metadata.levels import PRIORITIES, entry_formats
+from tenants.policies import TopicPolicies
+
+NEVER_RESIZED = Layout(0)
+STORED_POLL_S = 0.002
+
+
+@dataclass(slots=True)
+class TopicCounters:
+    """Counters over all topics of a broker, for the metrics."""
+
+    published_messages: int = 0
+    """The messages stored for producers. A delayed message counts once, when it is scheduled."""
+    published_batches: int = 0
+    published_bytes: int = 0
+    duplicate_batches: int = 0
+    refused_batches: int = 0
+    failed_topics: int = 0
+    dropped_messages: int = 0
+    """The number of messages that non-persistent topics dropped while still unacknowledged."""
+    schedules: ScheduleCounters = field(default_factory=ScheduleCounters)
+
+
+class PublishingHost(Protocol):
+    """The members of `Topic` that `Publishing` uses."""
+
+    policies: TopicPolicies
+    publish_gate: PublishGate
+    meters: Meters
+    closing: bool
+    closed: bool
+
+    @property
+    def name(self) -> str: ...
+
+    def refuse_if_closing(self) -> None:
+        """Raise NotOwner if the topic is closing."""
+
+    def touch(self) -> None:
+        """Reset the topic's idle time."""
+
+    def storing(self, producer_name: str, batch: Buffer) -> None: ...
+
+    def messages_stored(self) -> None:
+        """Wake the subscriptions."""
+
+    def fail(self, error: MagnetarError) -> None:
+        """Close the topic because its log failed."""
+
+    async def write_checkpoint(self) -> None:
+        """Write the changed deduplication state, and wait until it is durable."""
+
+
+class PublishingState(Protocol):
+    """The durable state that a topic keeps about its producers."""
+
+    sources: Deduplication
+    access: ProducerAccess
+    schedule: SchedulePositions
+
+    def write(self, record: StateRecord, on_done: OnDone) -> None: ...
+
+    def checkpoint(self, on_done: OnDone) -> None: ...
+
+    def entry_stored(self, size_bytes: int) -> None:
+        """Add a stored entry's size to the total that triggers the next checkpoint."""
+
+
+class Publishing:
+    """The producers of one topic, and their batches that are being written."""
+
+    def __init__(
+        self,
+        host: PublishingHost,
+        log: TopicLog,
+        state: PublishingState,
+        schedule: Schedule,
+        limits: BrokerLimits,
+        clock: Clock,
+        counters: TopicCounters,
+        level: Callable[[], int],
+    ) -> None:
+        self._level = level
+        self._host = host
+        self._log = log
+        self._state = state
+        self._limits = limits
+        self._clock = clock
+        self._counters = counters
+        self.producers: dict[str, ProducerSession] = {}
+        self.layout = NEVER_RESIZED
+        self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
+        self.opening = 0
+        """The number of producers that are opening or waiting for exclusive access."""
+        self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
+        self._renumbering = Renumbering(log, schedule, state)
+        self.traffic = TrafficCounter(clock.monotonic_s())
+        self._generated_names = 0
+        self._held_bytes = 0
+        """The total size of the batches that are held back until earlier writes finish."""
+        self._waiters = Waiters()
+        self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
+        self.throttle = PublishThrottle(
+            host.policies, clock, self._admit_throttled, self.release_waiters
+        )
+
+    @property
+    def name(self) -> str:
+        """The topic's full name."""
+        return self._host.name
+
+    @property
+    def congested(self) -> bool:
+        """Whether all producers must wait.
+
+        They wait while too many bytes are being written, the backlog quota blocks them, the topic
+        is being terminated, or the memory for delayed messages is full.
+        """
+        return (
+            self.pending_bytes > self._limits.pending_publish_bytes
+            or self._host.publish_gate.holds
+            or self.delayed.congested
+        )
+
+    @property
+    def pending_bytes(self) -> int:
+        """The bytes being written to the log or the schedule, or held back to keep their order."""
+        return self._log.pending_bytes + self.delayed.pending_bytes + self._held_bytes
+
+    def holds(self, session: ProducerSession) -> bool:
+        """Return whether reading from this producer's stream must pause."""
+        is_behind = session.is_strict and bool(session.held)
+        return self.congested or is_behind or session in self.throttle.waiting
+
+    def pace_of(self, session: ProducerSession) -> Pace:
+        limit = self.throttle.limit
+        return Pace(
+            max(limit.messages, 0), max(limit.size_bytes, 0), session in self.throttle.throttled
+        )
+
+    def policies_changed(self) -> None:
+        if self.throttle.follow(self._host.policies):
+            for session in self.producers.values():
+                session.on_pace()
+
+    def set_layout(self, layout: Layout) -> None:
+        """Refuse new batches from the producers that route by another layout."""
+        self.layout = layout
+        for session in self.producers.values():
+            session.check_layout()
+
+    def loaded(self) -> None:
+        """Start admitting producers after recovery."""
+        self.admission.loaded(self._limits.exclusive_return_s)
+
+    async def open_producer(
+        self,
+        name: str,
+        epoch: int,
+        reply: OnReceipts,
+        ended: OnEnded,
+        access: Access = SHARED_ACCESS,
+    ) -> ProducerSession:
+        """Open a producer.
+
+        If `access` asks to wait for exclusive access, the call waits for that first. The call also
+        waits until all batches from an earlier session with the same name are stored. The new
+        session's `last_sequence_id` is therefore exact.
+
+        Args:
+            name: The producer's name. If it is empty, the broker generates a name.
+            epoch: The producer epoch from the previous session, or 0 for a new producer.
+            reply: Receives the receipts.
+            ended: Called if the broker ends the session.
+            access: The requested access mode.
+
+        Raises:
+            ProducerFenced: A newer producer has taken the name or the exclusive access.
+            ProducerBusy: Other producers or `max_producers_per_topic` prevent the access.
+            TopicTerminated: The producer is new, and the topic is terminated.
+            InvalidArgument: The name is too long, or a limit of the broker is reached.
+            NotSupported: The access is exclusive, and the topic is not persistent.
+        """
+        self._host.refuse_if_closing()
+        if access.mode is not AccessMode.SHARED and not self._log.managed.persistent:
+            raise NotSupported(
+                f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
+                " persistent topic, or a shared producer"
+            )
+        created_ms = self._log.managed.record.created_ms
+        if self.layout.epoch and access.topic_created_ms not in (0, created_ms):
+            raise PartitionNotFound(f"{self.name} was removed, and has been added again")
+        begins = not epoch  # a reconnecting producer still needs its receipts
+        if begins:
+            self._host.publish_gate.check_open()
+        new_name = not name or access.has_generated_name
+        if not name:
+            self._generated_names += 1
+            name = f"~{self._log.load_id}-{self._generated_names}"
+        elif len(name.encode()) > 1024:
+            raise InvalidArgument("the producer name is longer than 1024 bytes")
+        if len(self.producers) >= self._limits.producers_per_topic and name not in self.producers:
+            raise InvalidArgument(
+                f"producer limit of {self.name} reached ({self._limits.producers_per_topic:,} per"
+                " topic; setting producers_per_topic)"
+            )
+        self._check_name(name, access)
+        self._state.sources.check(name, epoch, new_name=new_name)
+        self.opening += 1
+        try:
+            grant = await self.admission.enter(name, access)
+            try:
+                self._host.refuse_if_closing()
+                if begins:
+                    self._host.publish_gate.check_open()
+                self._check_producer_limit(name)
+                self._check_name(name, access)
+                known = self._state.sources.get(name)
+                # A producer receives its epoch only once the epoch is durable.
+                new_epoch = begins or known is None or known.epoch != epoch
+                source = self._state.sources.open(
+                    name, epoch, new_name=new_name, now_ms=self._clock.wall_ms()
+                )
+                if known is None and not source.automatic:
+                    source.partitions = access.partitions
+                session = ProducerSession(
+                    self,
+                    source,
+                    grant,
+                    reply,
+                    ended,
+                    self._host.policies.max_message_size_bytes,
+                )
+                session.topic_created_ms = created_ms
+                session.keeps_partition = access.keeps_partition
+                session.set_layout(access.layout)
+            except BaseException:
+                self.admission.leave(grant, permanently=not access.topic_epoch)
+                raise
+            await self._take_name(session, new_epoch=new_epoch, permanently=not access.topic_epoch)
+        finally:
+            self.opening -= 1
+        if TopicName.parse(self.name).partition < 0:  # otherwise another one may still refuse it
+            self.admission.forget_displaced()
+        return session
+
+    def _check_name(self, name: str, access: Access) -> None:
+        if not access.takes_name_over and name in self.producers:
+            raise ProducerBusy(
+                f"a producer named {name!r} is connected to {self.name} already; close it, or use"
+                " another name"
+            )
+
+    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source:
+        """Return a producer's deduplication state in the schedule or in the log."""
+        in_log = session.source
+        return self._state.schedule.sources.counterpart(in_log) if delayed else in_log
+
+    async def restart_unless_resent(
+        self,
+        session: ProducerSession,
+        sequence_id: int,
+        is_resent: Callable[[Content], bool],
+        *,
+        delayed: bool,
+    ) -> bool:
+        return await self._renumbering.restart_unless_resent(
+            session, sequence_id, is_resent, delayed=delayed
+        )
+
+    def sources_of(self, session: ProducerSession) -> tuple[Source, ...]:
+        in_schedule = self._state.schedule.sources.get(session.producer_name)
+        return (session.source,) if in_schedule is None else (session.source, in_schedule)
+
+    @property
+    def policies(self) -> TopicPolicies:
+        return self._host.policies
+
+    def rate_debt_s(self) -> float:
+        return self.throttle.debt_s()
+
+    async def first_ordinal_of(self, receipt: Receipt) -> int:
+        if receipt.entry_id < 0 or not self._log.has_ledger(receipt.ledger_id):
+            return -1
+        return (await self._log.entry_at(receipt.ledger_id, receipt.entry_id)).first_ordinal
+
+    def quota_refusal(self) -> MagnetarError | None:
+        return self._host.publish_gate.quota_refusal()
+
+    def _check_producer_limit(self, name: str) -> None:
+        limit = self._host.policies.max_producers_per_topic
+        if 0 < limit <= len(self.producers) and name not in self.producers:
+            raise ProducerBusy(
+                f"producer limit of {self.name} reached ({limit:,}; policy"
+                " max_producers_per_topic); close a producer or raise the limit"
+            )
+
+    async def _take_name(
+        self, session: ProducerSession, *, new_epoch: bool, permanently: bool
+    ) -> None:
+        """Register the session under its producer name, ending any older session with that name.
+
+        Wait until the older session's batches and the new producer epoch are durable. If this
+        fails, the new session is closed, and `permanently` is passed to its `close` method.
+        """
+        name, source = session.producer_name, session.source
+        before = self.producers.pop(name, None)
+        if before is not None:
+            before.end(_taken_over(name, before.producer_epoch == source.epoch))
+            source.idle_since_ms = 0
+        self.producers[name] = session
+        try:
+            if source.in_flight:
+                await self._stored(source.in_flight[-1])
+            if (delayed := self.delayed.in_flight(name)) is not None:
+                await self._stored(delayed)
+            if new_epoch and not source.automatic:
+                await self._host.write_checkpoint()
+            self._host.refuse_if_closing()
+            if session.closed:
+                raise session.grant.fenced or _taken_over(
+                    name, session.producer_epoch == source.epoch
+                )
+        except BaseException:
+            session.close(permanently=permanently)
+            raise
+        session.last_sequence_id = max(source.last_stored, self.delayed.last_stored(name))
+
+    def _end_fenced(self, grants: tuple[ProducerGrant, ...]) -> None:
+        """End the sessions of fenced producers at once."""
+        out = {grant: grant.fenced for grant in grants}
+        for session in list(self.producers.values()):
+            error = out.get(session.grant)
+            if error is not None:
+                session.end(error)
+
+    async def _stored(self, batch: BatchInFlight) -> None:
+        """Wait until this batch is stored. Raises NotOwner if the topic closes first."""
+        is_stored = False
+
+        def stored(_place: Position) -> None:
+            nonlocal is_stored
+            is_stored = True
+
+        batch.waiting.append(stored)
+        while not is_stored:
+            self._host.refuse_if_closing()
+            # Woken as well by every other batch, and by the end of the topic.
+            await self._waiters.wait()
+
+    def producer_closed(
+        self, session: ProducerSession, *, permanently: bool, expected: bool = False
+    ) -> None:
+        """Remove a producer whose stream has ended.
+
+        If `expected` is true, the producer will reconnect with new credentials, so its access is
+        reserved for `exclusive_return_s`.
+        """
+        self._host.touch()
+        self._drop_held(session)
+        self.throttle.leave(session)
+        if expected:
+            self.admission.reserve(session.grant, self._limits.exclusive_return_s)
+        else:
+            self.admission.leave(session.grant, permanently=permanently)
+        if self.producers.get(session.producer_name) is session:
+            del self.producers[session.producer_name]
+            self._state.sources.closed(session.source, self._clock.wall_ms())
+
+    def publish(self, session: ProducerSession, batch: Buffer) -> None:
+        """Validate a session's batch, and then store it or reject it with an error receipt.
+
+        Raises InvalidFrame if the batch is malformed.
+        """
+        if self._host.closing:
+            return
+        self.admission.forget_displaced()
+        header = parse_header(batch)
+        receipt = Receipt(header.first_sequence_id, header.count)
+        session.expect(receipt, batch)
+        max_bytes = self._host.policies.max_message_size_bytes
+        if len(batch) > max_bytes:
+            self._refuse(
+                session,
+                receipt,
+                MessageTooLarge(
+                    f"the batch is too large: it has {len(batch)} bytes; this topic accepts"
+                    f" {max_bytes} (policy max_message_size_bytes)"
+                ),
+            )
+            return
+        try:
+            check(batch, header)
+        except InvalidFrame:
+            if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
+                raise ChecksumMismatch("a batch was damaged in transit; send it again") from None
+            raise
+        if (
+            header.uncompressed_bytes > max_bytes
+            and (largest := max_payload_bytes(batch, header)) > max_bytes
+        ):
+            self._refuse(
+                session,
+                receipt,
+                MessageTooLarge(
+                    f"a message is too large: it has {largest} bytes before compression; this"
+                    f" topic accepts {max_bytes} (policy max_message_size_bytes)"
+                ),
+            )
+            return
+        if header.producer_name != session.producer_name:
+            self._refuse(
+                session,
+                receipt,
+                InvalidArgument(
+                    f"wrong producer name: the batch names producer {header.producer_name!r}, but"
+                    f" the stream belongs to {session.producer_name!r}"
+                ),
+            )
+            return
+        if header.delayed and not self._log.managed.persistent:
+            self._refuse(
+                session,
+                receipt,
+                NotSupported(
+                    f"{self.name} is not persistent, so it cannot delay messages; use a persistent"
+                    " topic, or send without deliver_at"
+                ),
+            )
+            return
+        if header.flags > 0xFFFF and (problem := self._unsupported_format(batch, header)):
+            self._refuse(session, receipt, NotSupported(f"cannot store the batch: {problem}"))
+            return
+        arrived = Arrived(receipt, batch, header)
+        if not self.throttle.on:
+            self._admit(session, arrived)
+        elif session.is_strict:
+            self.throttle.charge(header.count, len(batch))
+            self._admit(session, arrived)
+        else:
+            self.throttle.submit(session, arrived)
+
+    def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
+        if header.flags & Flag.TRANSACTION and header.delayed:
+            return "a transaction cannot have delayed messages; send them without it"
+        if formats_needed(batch, header) & ~entry_formats(level := self._level()) or (
+            header.flags & Flag.PRIORITIES and level < PRIORITIES
+        ):
+            return (
+                "a broker runs a release that cannot read its format; wait until ten minutes after"
+                " all brokers were upgraded"
+            )
+        return ""
+
+    def _admit_throttled(self, session: ProducerSession, arrived: Arrived) -> None:
+        if not (session.barred or self._host.closing):
+            try:
+                self._admit(session, arrived)
+            except InvalidFrame as error:  # the caller is a timer, or another producer
+                session.end(error)
+
+    def _admit(self, session: ProducerSession, arrived: Arrived) -> None:
+        if session.held or self._waits_for_other_chain(session, arrived.header):
+            session.held.append(arrived)
+            self._held_bytes += len(arrived.batch)
+            return
+        self._take(session, arrived)
+
+    def _waits_for_other_chain(self, session: ProducerSession, header: EntryHeader) -> bool:
+        """Return whether the batch must wait for the producer's writes to another ledger.
+
+        Delayed batches are written to the schedule's ledger, and immediate batches to the log.
+        Deduplication requires a producer's sequence ids to be stored in order. A batch of one kind
+        therefore waits for pending writes of the other kind. The session resumes automatically
+        after those writes.
+        """
+        other = self._newest_in_flight(session, delayed=not header.delayed)
+        if other is None:
+            return False
+        other.waiting.append(lambda _place: self._resume_held(session))
+        return True
+
+    def _newest_in_flight(self, session: ProducerSession, *, delayed: bool) -> BatchInFlight | None:
+        if delayed:
+            return self.delayed.in_flight(session.producer_name)
+        return session.source.in_flight[-1] if session.source.in_flight else None
+
+    def _resume_held(self, session: ProducerSession) -> None:
+        while session.held and not (session.closed or session.barred or self._host.closing):
+            if self._waits_for_other_chain(session, session.held[0].header):
+                return
+            arrived = session.held.popleft()
+            self._held_bytes -= len(arrived.batch)
+            self._take(session, arrived)
+        self._drop_held(session)
+
+    def _drop_held(self, session: ProducerSession) -> None:
+        self._held_bytes -= sum(len(arrived.batch) for arrived in session.held)
+        session.held.clear()
+
+    def _take(self, session: ProducerSession, arrived: Arrived) -> None:
+        receipt, batch, header = arrived
+        if header.delayed:
+            self._publish_later(session, receipt, batch, header)
+            return
+        source = session.source
+        try:
+            if (self._host.policies.deduplication or session.is_strict) and settle_if_known(
+                session, receipt, source, batch, header
+            ):
+                self._counters.duplicate_batches += 1
+                return
+        except InvalidArgument as error:
+            self._refuse(session, receipt, error)
+            return
+        if self._refuses(session, receipt):
+            return
+        if header.flags & Flag.TRANSACTION and not self._joins_transaction(session, arrived):
+            return
+        self._host.storing(source.name, batch)
+        in_flight = source.push_batch(header)
+        if header.flags & Flag.TRANSACTION:
+            in_flight.transaction_id = transaction_of(batch, header)
+        began_s = self._clock.monotonic_s()
+
+        def stored(result: StoredEntry | MagnetarError) -> None:
+            self._batch_stored(session, receipt, in_flight, result, began_s)
+
+        self._log.append(batch, header.count, stored)
+        self._storage.appended()
+
+    def _joins_transaction(self, session: ProducerSession, arrived: Arrived) -> bool:
+        """Note the batch that is appended next, unless its transaction is not open (X2)."""
+        receipt, batch, header = arrived
+        transaction_id, state = transaction_of(batch, header), self._log.transactions
+        if (found := state.open.get(transaction_id)) is not None and found.status is Status.OPEN:
+            first = self._log.next_ordinal
+            state.appended(transaction_id, first, first + header.count)
+            return True
+
+        def refuse(error: MagnetarError | None) -> None:
+            if error is None:  # otherwise the topic is closing, which ends the session
+                problem = (
+                    f"the batch's transaction is not open in {self.name}; it may have timed out"
+                )
+                self._refuse(session, receipt, TransactionAborted(problem))
+
+        session.barred |= session.stops_at_refusal
+        self._state.checkpoint(refuse)  # it may be open at a newer owner
+        return False
+
+    def transaction_of(self, producer: ProducerEpoch) -> int:
+        found = self._log.transactions.of_producer(producer)
+        return 0 if found is None else found.info.transaction_id
+
+    def _publish_later(
+        self, session: ProducerSession, receipt: Receipt, batch: Buffer, header: EntryHeader
+    ) -> None:
+        try:
+            verdict = self.delayed.take(
+                session,
+                receipt,
+                batch,
+                header,
+                self._host.policies.deduplication or session.is_strict,
+                partial(self._refuses, session, receipt),
+            )
+        except (InvalidArgument, NotSupported) as error:
+            self._refuse(session, receipt, error)
+            return
+        self._storage.appended()
+        if verdict is Verdict.KNOWN:
+            self._counters.duplicate_batches += 1
+
+    def _refuses(self, session: ProducerSession, receipt: Receipt) -> bool:
+        """Return whether a batch is refused. Call this only for one that is no duplicate (Z1)."""
+        if session.outdated:
+            session.settle(receipt, error=LayoutChanged(f"{self.name} was resized"))
+            return True
+        return self._host.publish_gate.refuses(partial(self._refuse, session, receipt))
+
+    def _refuse(self, session: ProducerSession, receipt: Receipt, error: MagnetarError) -> None:
+        self._counters.refused_batches += 1
+        session.barred |= session.stops_at_refusal
+        session.settle(receipt, error=error)
+
+    def _batch_stored(
+        self,
+        session: ProducerSession,
+        receipt: Receipt,
+        in_flight: BatchInFlight,
+        result: StoredEntry | MagnetarError,
+        began_s: float,
+    ) -> None:
+        if isinstance(result, MagnetarError):
+            self._host.fail(result)
+            return
+        if self._host.closed:
+            return
+        source: Source = session.source
+        self._state.sources.stored(source, in_flight, result.ledger_id, result.entry_id)
+        receipt.first_ordinal = result.first_ordinal
+        session.settle(receipt, result.ledger_id, result.entry_id)
+        for waiting in in_flight.waiting:
+            waiting(result.position)
+        self._state.entry_stored(len(result.body))
+        self._count_and_release(result.count, len(result.body), began_s)
+        self._host.messages_stored()
+
+    def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
+        """Count a batch stored in the log or the schedule, and wake producers that may continue."""
+        self._counters.published_batches += 1
+        self._counters.published_messages += messages
+        self._counters.published_bytes += size_bytes
+        self.traffic.count(messages, size_bytes)
+        meters = self._host.meters
+        meters.incoming.count(messages, size_bytes)
+        meters.batch_bytes.observe(size_bytes)
+        meters.publish_seconds.observe(self._clock.monotonic_s() - began_s)
+        self.release_if_below_limit()
+
+    async def until_stored(self, ordinal: int) -> None:
+        """Wait until the messages before `ordinal` are stored. Raises NotOwner."""
+        while self._log.end_ordinal < ordinal:
+            self._host.refuse_if_closing()
+            await self._clock.sleep(STORED_POLL_S)
+
+    async def drained(self) -> None:
+        """Wait until all appended batches are stored. Raises NotOwner if the topic closes first."""
+        while self._log.pending_entries or self.delayed.pending_bytes:
+            self._host.refuse_if_closing()
+            await self._waiters.wait()
+
+    def release_if_below_limit(self) -> None:
+        """Wake the waiting producers if the pending bytes have fallen to half the limit."""
+        if self.pending_bytes <= self._limits.pending_publish_bytes // 2:
+            self.release_waiters()
+
+    async def until_released(self, session: ProducerSession) -> None:
+        """Wait until the producer may send again, or until the topic closes."""
+        while self.holds(session) and not self._host.closing:
+            await self._waiters.wait()
+
+    def _hold_up(self, reason: str) -> None:
+        for session in self.producers.values():
+            session.hold_up(reason)
+
+    def end(self, error: MagnetarError) -> None:
+        """End all open and waiting producers with `error`, because the topic is closing."""
+        self._storage.close()
+        self.admission.close(error)
+        self.release_waiters()
+        for producer in list(self.producers.values()):
+            producer.end(error)
+
+    def release_waiters(self) -> None:
+        """Wake every task that is waiting for writes or capacity, so that it checks again."""
+        self._waiters.wake()
+
+
+def _taken_over(name: str, same_producer: bool) -> MagnetarError:
+    """Return the error for a session that was replaced by a newer session with the same name.
+
+    If another producer took the name, the error is ProducerFenced. If both sessions belong to the
+    same producer, the error is retryable: the newer session may be just a stale connection attempt
+    that arrived late.
+    """
+    if same_producer:
+        return ConnectionFailed(
+            f"a newer stream of producer {name!r} replaced this one; open it again"
+        )
+    return ProducerFenced(f"a newer producer took over the name {name!r}")

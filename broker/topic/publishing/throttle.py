@@ -1,0 +1,137 @@
+"""Limits the producers of a topic to its publish rate, with a token bucket.
+
+Producers take turns, one batch each. A batch takes its tokens even if that makes the balance
+negative, and then waits until the balance is back at zero. This enforces the rate even for a batch
+that is larger than the bucket.
+
+The broker does not read the stream of a waiting producer, so at most one frame per producer is
+queued. Other streams on the same connection are not affected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from broker.topic.publishing.producer_session import Arrived, ProducerSession
+from broker.topic.rates.rate import Limit, Rate
+from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
+
+MIN_PAUSE_S: Final = 0.005
+THROTTLED_S: Final = 1.0
+"""Roughly how long a producer still counts as throttled after its last batch had to wait."""
+
+
+class PublishThrottle:
+    """Queues batches until the publish rate allows them.
+
+    `admit` is called with each batch when the rate allows that batch. `release` is called when a
+    producer has no more queued batches.
+    """
+
+    def __init__(
+        self,
+        policies: TopicPolicies,
+        clock: Clock,
+        admit: Callable[[ProducerSession, Arrived], None],
+        release: Callable[[], None],
+    ) -> None:
+        self._clock = clock
+        self._admit = admit
+        self._release = release
+        self._rate = Rate(_limit(policies), clock.monotonic_s())
+        self.on = bool(self.limit)
+        self.waiting: dict[ProducerSession, deque[Arrived]] = {}
+        self._paid: Arrived | None = None
+        """The next batch to admit, if it has already been charged to the rate limit."""
+        self._timer: asyncio.TimerHandle | None = None
+        self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
+        """Maps each throttled producer to a timer that checks whether the throttling has ended."""
+        self._waited: set[ProducerSession] = set()
+
+    @property
+    def limit(self) -> Limit:
+        return self._rate.limit
+
+    def follow(self, policies: TopicPolicies) -> bool:
+        """Apply new policies, including to waiting batches. Return whether the limit changed."""
+        limit = _limit(policies)
+        if limit == self.limit:
+            return False
+        self._rate, self._paid = Rate(limit, self._clock.monotonic_s()), None
+        self.on = bool(limit)
+        self._serve()
+        return True
+
+    def submit(self, session: ProducerSession, arrived: Arrived) -> None:
+        """Admit the batch now, or when the rate allows it."""
+        self.waiting.setdefault(session, deque()).append(arrived)
+        if self._timer is None:
+            self._serve()
+        if session in self.waiting:
+            self._waited.add(session)
+            if session not in self.throttled:
+                self._check_still_throttled(session)
+                session.on_pace()
+
+    def charge(self, messages: int, size_bytes: int) -> None:
+        """Take the tokens for a batch that is stored at once."""
+        self._rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    def debt_s(self) -> float:
+        return self._rate.wait_s(0, self._clock.monotonic_s()) if self.on else 0.0
+
+    def leave(self, session: ProducerSession) -> None:
+        """Drop a departed producer's queued batches, and refund their rate-limit tokens."""
+        self._waited.discard(session)
+        if (timer := self.throttled.pop(session, None)) is not None:
+            timer.cancel()
+        batches = self.waiting.pop(session, None)
+        if batches and (first := batches[0]) is self._paid:
+            self._rate.take(-first.header.count, -len(first.batch), self._clock.monotonic_s())
+            self._paid = None
+            self._serve_in(0)
+
+    def _serve(self) -> None:
+        now_s, wait_s = self._clock.monotonic_s(), 0.0
+        while self.waiting:
+            session, batches = next(iter(self.waiting.items()))
+            if self._paid is None:
+                self._paid = batches[0]
+                self._rate.take(self._paid.header.count, len(self._paid.batch), now_s)
+            if wait_s := self._rate.wait_s(0, now_s):
+                break
+            arrived, self._paid = batches.popleft(), None
+            del self.waiting[session]
+            if batches:
+                self.waiting[session] = batches
+            else:
+                self._release()
+            self._admit(session, arrived)
+        self._serve_in(wait_s)
+
+    def _serve_in(self, wait_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self.waiting:
+            self._timer = asyncio.get_running_loop().call_later(
+                max(wait_s, MIN_PAUSE_S), self._serve
+            )
+
+    def _check_still_throttled(self, session: ProducerSession) -> None:
+        if session in self._waited or session in self.waiting:
+            self._waited.discard(session)
+            self.throttled[session] = asyncio.get_running_loop().call_later(
+                THROTTLED_S, self._check_still_throttled, session
+            )
+        else:
+            del self.throttled[session]
+            session.on_pace()
+
+
+def _limit(policies: TopicPolicies) -> Limit:
+    return Limit("publish_rate", policies.publish_rate_messages, policies.publish_rate_bytes)

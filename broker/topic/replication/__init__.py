@@ -1,0 +1,37 @@
+"""Copies a topic's messages, delayed messages and subscriptions to other clusters, called peers.
+
+A *link* is the stream that carries one topic to one peer. The sending side is on the left, the
+receiving side on the right::
+
+    log, schedule ─▶ selection ─┐                      ┌─▶ log, schedule
+                                replicator ══▶ receiver
+    cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
+
+A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
+identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G13 refer to
+rules in docs/protocol.md.
+
+Modules, in reading order:
+
+- `topic_replication`: starts and stops the replication of one topic
+- `replica`: gives the other modules access to the local topic and its state
+- `routes`: decides which clusters' messages are sent to which peer
+- `replicator`: tracks what one peer has confirmed, and reopens failed links
+- `comparison`: finds the messages that a peer lacks when a link opens
+- `holdings`: the summary in which a peer reports which messages it has
+- `sender`: sends frames over one link
+- `layout_order`: holds a link back at each resize, until the peer has followed it
+- `schema_versions`: gives replicated batches the schema versions of the receiving cluster.
+- `selection`: chooses the messages to send
+- `cursor_changes`: finds the acknowledgements to send
+- `receiver`: stores the messages that peers send
+- `shared_subscriptions`: applies the subscription updates that peers send
+- `value_replicator`: decides when a compacted topic's values are compared with a peer
+- `value_sender`, `value_receiver`: the two ends of such a comparison
+- `value_table`: finds the latest message of each key
+- `value_choice`: decides which of two values a key keeps
+- `value_link`: carries a comparison, and stores its values
+- `own_ids`: keeps origin ids unique after a cluster is restored from a backup
+- `link`: the interface for connecting to other clusters
+- `sdk_dialer`: implements that interface over gRPC
+"""

@@ -1,0 +1,259 @@
+"""Finds the changes of replicated subscriptions that a peer has not received yet.
+
+Changes are not queued. They are found by comparing a subscription's cursor with the
+acknowledgements already sent. After a reconnect all acknowledgements are sent again, which is
+harmless.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from broker.topic.replication.replica import Replica
+from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_mask
+from broker.topic.state.origin_map import Run
+from broker.topic.state.replication_records import SubscriptionShared
+from broker.topic.state.replication_state import Watermarks
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.admin.topic_values import SubscriptionLag
+from magnetar.wire import broker_pb2 as pb
+from metadata.gaps import Gaps
+
+MAX_SAMPLES: Final = 256
+"""The maximum number of timestamps kept for measuring the replication lag of acknowledgements.
+
+At this limit, new acknowledgements share the newest timestamp.
+"""
+
+OnConfirmed = Callable[[], None]
+
+
+@dataclass(slots=True)
+class _PeerView:
+    """How much of one subscription's state has been replicated to one peer since the last seek."""
+
+    generation: int
+    sent: Cursor | None = None
+    """The acknowledgements sent on the current link, or None before its first update."""
+    confirmed: Cursor = field(default_factory=Cursor)
+    known: bool = False
+    failures: set[tuple[int, int, int]] = field(default_factory=set)
+    failures_version: int = -1
+    samples: deque[tuple[int, float]] = field(default_factory=deque)
+    """Samples of (number of acknowledged messages, time when that number was first seen).
+
+    A sample is kept until the peer has confirmed that many acknowledgements.
+    """
+
+    def age_s(self, size: int, confirmed: int, now_s: float) -> float:
+        """Return the age of the oldest acknowledgement that the peer has not confirmed.
+
+        `size` is the current number of acknowledged messages, and the peer has `confirmed`. An
+        acknowledgement's age counts from the first call of this method after the acknowledgement.
+        Frequent calls therefore give a more precise result.
+        """
+        if len(self.samples) == MAX_SAMPLES:
+            self.samples[-1] = size, self.samples[-1][1]
+        elif not self.samples or size > self.samples[-1][0]:
+            self.samples.append((size, now_s))
+        while self.samples and self.samples[0][0] <= confirmed:
+            self.samples.popleft()
+        return now_s - self.samples[0][1] if self.samples else 0.0
+
+    def confirm(self, floor: int, chunks: list[tuple[int, int]]) -> None:
+        self.known = True
+        self.confirmed.advance(floor)
+        self.confirmed.add_chunks(chunks)
+
+
+class CursorChanges:
+    """Tracks which subscription changes were sent to one peer."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._origins = replica.state.log
+        self._views: dict[str, _PeerView] = {}
+        self.ignored = False
+        """Whether the peer ignores subscription changes from this cluster."""
+
+    def reset(self) -> None:
+        """Forget what was sent, so that a new link sends everything again."""
+        self._views = {
+            name: _PeerView(view.generation, confirmed=view.confirmed, known=view.known)
+            for name, view in self._views.items()
+        }
+
+    def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _PeerView]]:
+        replicated = self._replica.state.shared if self._replica.is_listed else {}
+        for name in self._views.keys() - replicated.keys():
+            del self._views[name]
+        for name, shared in replicated.items():
+            if name not in self._views or self._views[name].generation != shared.generation:
+                self._views[name] = _PeerView(shared.generation)
+            found = None if shared.deleted else self._replica.ledger.subscriptions.get(name)
+            yield shared, found, self._views[name]
+
+    def any_acknowledged(self, first: int, end: int) -> bool:
+        return any(
+            one.cursor.floor > start or one.cursor.mask(start, stop - start)
+            for start, stop in self._replica.log.gaps.outside(first, end)
+            for _, one, _ in self._all()
+            if one is not None
+        )
+
+    def confirmed_floors(self) -> list[int]:
+        return [view.confirmed.floor for _, one, view in self._all() if one is not None]
+
+    @property
+    def problem(self) -> str:
+        """The reason why some acknowledgements cannot be replicated, or empty if all can."""
+        if self.ignored and any(self._all()):
+            return (
+                "subscriptions are not replicated, because the peer's replication_clusters differ"
+            )
+        return next(
+            (
+                f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
+                f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
+                " oldest messages must be acknowledged in each cluster"
+                for _, one, _ in self._all()
+                if one and one.cursor.floor < self._origins.first
+            ),
+            "",
+        )
+
+    def lags(self) -> tuple[SubscriptionLag, ...]:
+        """Return the replication lag of each subscription.
+
+        If the peer has not yet confirmed a subscription's creation or latest seek, the lag is
+        reported as at least one acknowledgement.
+        """
+        return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
+
+    def _lag(self, subscription: Subscription, view: _PeerView) -> SubscriptionLag:
+        log, floor = self._replica.log, view.confirmed.floor
+        size, confirmed = _size(subscription.cursor, log.gaps), _size(view.confirmed, log.gaps)
+        behind = log.messages_between(floor, log.end_ordinal)
+        pending = max(size - confirmed, 0 if view.known else 1)
+        return SubscriptionLag(
+            subscription.name,
+            pending,
+            confirmed,
+            pending and log.index.bytes_from(floor) * pending // max(behind, 1),
+            view.age_s(size, confirmed, self._replica.clock.monotonic_s()),
+        )
+
+    def take(self, below: int) -> Iterator[tuple[pb.SubscriptionUpdate, OnConfirmed]]:
+        """Yield the subscription updates that the peer still needs, and mark each as sent.
+
+        The updates include acknowledgements only for messages before the offset `below`.
+        """
+        if self.ignored:
+            return
+        for shared, subscription, view in self._all():
+            if subscription is None and not shared.generation:
+                continue  # deleted only here; the peer may bring it back with this generation
+            update = pb.SubscriptionUpdate(
+                name=shared.name, generation=shared.generation, deleted=subscription is None
+            )
+            is_new = view.sent is None
+            sent = view.sent = view.sent or Cursor()
+            if subscription is None:
+                if is_new:
+                    yield update, lambda: None
+                continue
+            update.type = pb.SubscriptionType.ValueType(subscription.kind)
+            cursor = subscription.cursor
+            compacted = self._replica.log.compacted_run
+            update.is_past_values = cursor.floor >= (
+                compacted.horizon if compacted else self._replica.log.end_ordinal
+            )
+            if is_new and shared.generation:
+                update.rewound.extend(self._range(cursor.floor, self._origins.end))
+                update.seek_scope.extend(
+                    self._replica.span_of(Run(0, end, ledger, 0))
+                    for ledger, end in shared.seek_scope
+                )
+            before, floor = sent.floor, min(cursor.floor, below)
+            update.before_start.extend(self._range(before, min(shared.start, floor)))
+            skipped = Watermarks(shared.skipped)
+            for run in self._origins.between(max(before, shared.start), floor):
+                self._add(update, skipped, run)
+            chunks = [*_new_chunks(cursor, sent, below)]
+            for chunk, bits in chunks:
+                for run, mask in self._masked(chunk << CHUNK_BITS, bits):
+                    self._add(update, skipped, run, mask)
+            sent.advance(floor)
+            sent.add_chunks(chunks)
+            update.failed.extend(self._failures(subscription, view, below))
+            if is_new or floor > before or chunks or update.failed:
+                yield update, partial(view.confirm, floor, chunks)
+
+    def _add(
+        self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
+    ) -> None:
+        """Add the acknowledgements of the message range `run` to an update for the peer.
+
+        `mask` is a bitmask of the acknowledged messages in the range, where 0 means the whole
+        range. Messages before the subscription's start position go into `update.before_start`.
+        Messages that this cluster discarded from the backlog are left out, so that the peer still
+        delivers them (G6).
+        """
+        count = skipped.passed(run.ledger, run.number, run.length)
+        if count:
+            update.before_start.append(self._replica.span_of(run._replace(length=count)))
+        count = max(count, self._replica.state.dropped_below.get(update.name, 0) - run.first)
+        if mask >> count if mask else count < run.length:
+            rest = run.within(run.first + count, run.end)
+            update.acknowledged.append(self._replica.span_of(rest, mask >> count))
+
+    def _range(self, first: int, end: int) -> Iterator[pb.Span]:
+        return map(self._replica.span_of, self._origins.between(first, end))
+
+    def _masked(self, first: int, mask: int) -> Iterator[tuple[Run, int]]:
+        for run in self._origins.between(first, first + mask.bit_length()):
+            if bits := mask >> (run.first - first) & full_mask(run.length):
+                yield run, bits
+
+    def _failures(self, subscription: Subscription, view: _PeerView, below: int) -> list[pb.Failed]:
+        """Return the redelivery counts that changed since they were last sent.
+
+        Counts are capped at `max_deliveries - 1`. Otherwise the peer would also reach the delivery
+        limit, and both clusters would dead-letter the same message.
+        """
+        counts, limit = subscription.counts, subscription.max_deliveries
+        if counts.version == view.failures_version:
+            return []
+        failures = counts.snapshot()
+        if all(one.first_ordinal < below for one in failures):
+            view.failures_version = counts.version
+        before, view.failures = (
+            view.failures,
+            {
+                (one.first_ordinal, one.mask, min(one.count, limit - 1) if limit else one.count)
+                for one in failures
+                if one.first_ordinal < below
+            },
+        )
+        return [
+            pb.Failed(messages=self._replica.span_of(run, bits), redelivery_count=count)
+            for first, mask, count in sorted(view.failures - before)
+            if count
+            for run, bits in self._masked(first, mask)
+        ]
+
+
+def _new_chunks(cursor: Cursor, sent: Cursor, below: int) -> Iterator[tuple[int, int]]:
+    for chunk, bits in cursor.chunks():
+        first = chunk << CHUNK_BITS
+        length = min(below - first, CHUNK_ORDINALS)
+        if length > 0 and (new := bits & full_mask(length) & ~sent.mask(first, length)):
+            yield chunk, new
+
+
+def _size(cursor: Cursor, gaps: Gaps) -> int:
+    return gaps.count(0, cursor.floor) + cursor.acknowledged_above_floor

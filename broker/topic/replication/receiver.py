@@ -1,0 +1,326 @@
+"""Stores the frames that peers send to a topic, and confirms each once it is durable (G1, G3).
+
+Replicated messages bypass producer admission, rate limits and the backlog quota, because their
+origin cluster has already accepted them. Blocking these messages could also cause a deadlock. Only
+acknowledgements can shrink the backlog, and they would be stuck behind the blocked messages on the
+same link.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.publishing.delayed_intake import delivery_times
+from broker.topic.replication.holdings import describe
+from broker.topic.replication.link import Link
+from broker.topic.replication.replica import Replica, until_first_ends
+from broker.topic.replication.schema_versions import ReceivedSchemas
+from broker.topic.replication.selection import cut
+from broker.topic.replication.shared_subscriptions import SharedSubscriptions
+from broker.topic.state.cursor import full_mask
+from broker.topic.state.origin_map import HERE, OriginLedger, cluster_of, place_of
+from broker.topic.state.replication_records import Received
+from broker.topic.state.replication_state import DUE, Copied
+from broker.topic.traffic import TrafficCounter
+from ledger.position import Position
+from magnetar.concurrency.waiters import Waiters
+from magnetar.entry import Origin, SchedulePlace, check, parse_header
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
+from magnetar.wire import broker_pb2 as pb
+from metadata.levels import entry_formats
+from tenants.clusters import peer_of
+from tenants.policies import UNLIMITED
+
+UNCONFIRMED_FRAMES: Final = 1_024
+"""The maximum number of received frames that may be waiting to become durable.
+
+At this limit, the receiver stops reading from the link.
+"""
+MAX_NUMBER: Final = 1 << 62
+MAX_ORIGIN_BYTES: Final = 255
+
+
+class _ReceivedFrame(NamedTuple):
+    """A received frame that has not been confirmed to the sender yet.
+
+    The frame's messages are durable once the receiver has completed `entries` appends to the log
+    and `records` appends to the schedule. Both numbers are running totals.
+    """
+
+    frame: pb.ReplicateRequest
+    entries: int
+    records: int
+
+
+class _Appended(NamedTuple):
+    """Tracks the replicated messages that are being written, for one ledger of the origin cluster.
+
+    Duplicate detection needs this because the topic's state lists only written messages. `end` is
+    the number after the last submitted message. The writes are done once the receiver has completed
+    a total of `entries` log appends and `records` schedule appends.
+    """
+
+    end: int
+    entries: int
+    records: int
+
+
+class _Inbound(NamedTuple):
+    """The state of a link that a peer has opened."""
+
+    ended: asyncio.Event
+    is_listed: bool
+
+
+class Receiver:
+    """Serves the links of all peers to one topic."""
+
+    def __init__(self, replica: Replica, subscriptions: SharedSubscriptions) -> None:
+        self._replica = replica
+        self._topic = replica.topic
+        self._subscriptions = subscriptions
+        self._appended: dict[OriginLedger, _Appended] = {}
+        self._entries = self._stored_entries = 0
+        self._records = self._stored_records = 0
+        self._changed = Waiters()
+        self.links: dict[str, _Inbound] = {}
+
+    async def serve(self, sender: str, link: Link) -> None:
+        """Receive frames until the link fails, the peer opens another link, or the topic closes.
+
+        This never returns normally. It raises the error that ended the link.
+        """
+        replica = self._replica
+        deleted = await replica.site.deletion_mark(self._topic.name)
+        self._topic.refuse_if_closing()
+        if sender in self.links:
+            self.links[sender].ended.set()
+        inbound = self.links[sender] = _Inbound(asyncio.Event(), replica.lists(sender))
+        received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
+        reply = pb.ReplicateReply(
+            topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
+            holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
+            ignores_subscriptions=not inbound.is_listed,
+            entry_formats=entry_formats(replica.site.level()),
+            compares_values=replica.compares_values,
+        )
+        try:
+            await link.write(reply.SerializeToString())
+            await until_first_ends(
+                self._read(sender, inbound, link, received),
+                self._confirm(link, received),
+                self._end(inbound.ended),
+            )
+        finally:
+            if self.links.get(sender) is inbound:
+                del self.links[sender]
+
+    def follow(self) -> None:
+        """Close the links of peers that were added to or removed from `replication_clusters`.
+
+        That policy decides whether a peer's subscription updates are accepted, so the peer must
+        start again on a new link.
+        """
+        for sender, inbound in self.links.items():
+            if inbound.is_listed != self._replica.lists(sender):
+                inbound.ended.set()
+
+    @cached_property
+    def traffic(self) -> TrafficCounter:
+        return TrafficCounter(self._replica.clock.monotonic_s())
+
+    def wake(self) -> None:
+        """Resume reading from the links if there is now capacity for more messages."""
+        self._changed.wake()
+
+    def close(self) -> None:
+        for inbound in self.links.values():
+            inbound.ended.set()
+
+    async def _end(self, ended: asyncio.Event) -> None:
+        await ended.wait()
+        self._topic.refuse_if_closing()
+        raise ConnectionFailed(
+            "replication link closed: either the peer cluster opened a newer link, or the"
+            " replication_clusters policy changed"
+        )
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await self._changed.wait()
+
+    def _has_capacity(self) -> bool:
+        schedule = self._topic.schedule
+        pending_bytes = self._topic.log.pending_bytes + schedule.pending_bytes
+        return (
+            pending_bytes <= self._replica.site.limits.pending_publish_bytes
+            and not schedule.congested
+        )
+
+    async def _read(
+        self, sender: str, inbound: _Inbound, link: Link, received: asyncio.Queue[_ReceivedFrame]
+    ) -> None:
+        schemas = ReceivedSchemas(self._replica)
+        while True:
+            frame = replicate_request(await link.read())
+            peer_of(self._replica.site.peers.record, sender)
+            await schemas.renumber(frame)
+            await self._until(self._has_capacity)
+            self._topic.refuse_if_closing()
+            # A frame can be read after a policy change, before `follow` has ended the link.
+            if not (inbound.is_listed and self._replica.lists(sender)):
+                frame.ClearField("subscriptions")
+            # First, so that no consumer here gets a message that arrives acknowledged.
+            self._note_arriving(frame.copies)
+            for update in frame.subscriptions:
+                await self._subscriptions.apply(update)
+            for copy in frame.copies:
+                if copy.HasField("moved"):
+                    await self._move(copy, ids_went_back=frame.ids_went_back)
+                else:
+                    await self._append(copy, ids_went_back=frame.ids_went_back)
+            if frame.cancelled:
+                await self._topic.schedule.cancel(await self._places(frame.cancelled))
+            await received.put(_ReceivedFrame(frame, self._entries, self._records))
+
+    def _note_arriving(self, copies: Iterable[pb.Copy]) -> None:
+        if self._has_stored(self._entries, self._records):
+            self._appended.clear()
+            self._subscriptions.arriving.clear()
+        self._subscriptions.arriving.update((one.origin, one.ledger_id) for one in copies)
+
+    def _copied(self, copy: pb.Copy, skipped: int = 0, *, delayed: bool) -> Copied:
+        """Validate and return the origin id (cross-cluster id) of a replicated batch.
+
+        `skipped` is the number of leading messages to leave out. `delayed` is true if the batch
+        goes to the schedule rather than the log.
+
+        The origin may be this cluster itself, because peers send back messages that it has lost.
+        Such a batch must go to the log. Raises InvalidFrame if the origin is invalid.
+        """
+        cluster, replica = cluster_of(copy.origin), self._replica
+        is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
+        if (
+            cluster == HERE
+            or (is_refill and (delayed or not replica.state.verifies))
+            or len(copy.origin.encode()) > MAX_ORIGIN_BYTES
+            or copy.number > MAX_NUMBER
+            or copy.entry_id < DUE
+        ):
+            raise InvalidFrame(
+                f"invalid origin in a replicated batch: origin topic {copy.origin!r}, message"
+                f" number {copy.number}"
+            )
+        return Copied(Origin(copy.origin, copy.ledger_id, copy.entry_id), copy.number + skipped)
+
+    async def _append(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
+        header, state = check(copy.batch), self._replica.state
+        count, delayed = header.count, header.delayed
+        ledger = state.ledger_of(self._copied(copy, delayed=delayed).origin)
+        if delayed:
+            ledger = ledger._replace(scheduled=True)
+        while (last := self._appended.get(ledger)) and copy.number < last.end:
+            if self._has_stored(last.entries, last.records):
+                break
+            await self._changed.wait()
+        # A due message may be far older than those that the schedule's map has forgotten.
+        find = state.listed if ids_went_back or copy.entry_id == DUE else state.had
+        known = find(ledger, copy.number, count)
+        new = full_mask(count) & ~known
+        if not new:
+            return
+        self._topic.refuse_if_closing()
+        self._topic.publish_gate.check_copies()
+        for index, batch in cut(copy.batch, new) if known else [(0, copy.batch)]:
+            self._store(batch, self._copied(copy, index, delayed=delayed), copy.append_time_ms)
+        end = max(copy.number + count, last.end if last else 0)
+        self._appended[ledger] = _Appended(end, self._entries, self._records)
+
+    def _store(self, batch: bytes, copied: Copied, time_ms: int) -> None:
+        header = parse_header(batch)
+        if header.delayed:
+            self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
+            self._records += 1
+        else:
+            policies = self._topic.policies
+            if policies.message_ttl_ms > 0 or policies.backlog_quota_age_ms != UNLIMITED:
+                time_ms = 0  # an outage or a wrong clock must not make copies expire on arrival
+            self._topic.log.append(
+                batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms
+            )
+            self._entries += 1
+        self.traffic.count(header.count, len(batch))
+        self._topic.meters.copied.count(header.count, len(batch))
+
+    def _entry_stored(self, result: StoredEntry | MagnetarError) -> None:
+        if isinstance(result, MagnetarError):
+            self._topic.fail(result)
+            return
+        self._stored_entries += 1
+        self._topic.entry_stored(len(result.body))
+        self._topic.messages_stored()
+        self.wake()
+
+    def _record_stored(self, _position: Position) -> None:
+        self._stored_records += 1
+        self.wake()
+
+    async def _move(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
+        ledger = OriginLedger(copy.origin, copy.ledger_id, scheduled=True)
+        for place in await self._places([copy.moved]):
+            if ids_went_back or not self._replica.state.watermarks.passed(ledger, copy.number, 1):
+                copied = self._copied(copy, delayed=True)
+                await self._topic.schedule.move(place, copy.deliver_at_ms, copied)
+
+    async def _places(self, spans: Iterable[pb.Span]) -> list[SchedulePlace]:
+        """Translate the cross-cluster ids of delayed messages to their ids in the local schedule.
+
+        This method first waits for the schedule writes in progress.
+        """
+        await self._until_stored(0, self._records)
+        replica = self._replica
+        return [
+            place_of(run.first)
+            for span in spans
+            for run in replica.state.schedule.find(replica.ledger_of(span), span.number, 1)
+        ]
+
+    async def _until_stored(self, entries: int, records: int) -> None:
+        await self._until(lambda: self._has_stored(entries, records))
+
+    def _has_stored(self, entries: int, records: int) -> bool:
+        return self._stored_entries >= entries and self._stored_records >= records
+
+    async def _confirm(self, link: Link, received: asyncio.Queue[_ReceivedFrame]) -> None:
+        confirmed = 0
+        while True:
+            frame, entries, records = await received.get()
+            await self._until_stored(entries, records)
+            for update in frame.subscriptions:
+                await self._subscriptions.complete(update)
+            if frame.subscriptions or frame.complete_until_ms:
+                times = tuple(sorted(frame.complete_until_ms.items()))
+                await self._replica.record_durably(Received((), times))
+            confirmed += 1
+            await link.write(pb.ReplicateReply(confirmed_frames=confirmed).SerializeToString())
+
+
+def replicate_request(frame: bytes) -> pb.ReplicateRequest:
+    """Decode and validate a frame from a peer. Raises InvalidFrame if it is malformed."""
+    try:
+        request = pb.ReplicateRequest.FromString(frame)
+    except DecodeError as error:
+        raise InvalidFrame(f"invalid ReplicateRequest: {error}") from error
+    for update in request.subscriptions:
+        if not update.name or update.type not in pb.SubscriptionType.values():
+            raise InvalidFrame(
+                "invalid subscription update from a peer cluster: empty name or unknown type"
+                f" (name {update.name!r}, type {update.type})"
+            )
+    return request

@@ -1,0 +1,220 @@
+"""One cluster's copy of a topic. All replication components share this object."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import Final, Protocol
+
+from broker.api.requests import SubscriptionKind
+from broker.peers.directory import PeerDirectory
+from broker.schemas.registry import SchemaRegistry
+from broker.settings import BrokerLimits
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.log.epoch_gate import UntilReached
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import Meters
+from broker.topic.on_done import OnDone, done
+from broker.topic.publishing.publish_gate import PublishGate
+from broker.topic.replication.link import Dialer, NoDialer
+from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.origin_map import HERE, OriginLedger, Run
+from broker.topic.state.replication_records import Progress, ReplicationRecord
+from broker.topic.state.replication_state import ReplicationState
+from broker.topic.state.schedule_positions import SchedulePositions
+from broker.topic.state.state_records import StateRecord
+from broker.topic.subscriptions.subscription import Subscription
+from ledger.position import Position
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
+from magnetar.wire import broker_pb2 as pb
+from metadata.deletion_marks import DeletionMark
+from metadata.levels import REPLICATED_VALUES
+from metadata.partitioned_topics import AnyTopicRecord
+from tenants.policies import TopicPolicies
+
+MAX_DISCARD_SERIES: Final = 1_000
+
+
+@dataclass(slots=True)
+class Site:
+    """The resources that all replicated topics of a broker share."""
+
+    peers: PeerDirectory
+    limits: BrokerLimits
+    clock: Clock
+    random: Random
+    level: Callable[[], int]
+    topic_record: Callable[[TopicName], Awaitable[AnyTopicRecord]]
+    deletion_mark: Callable[[str], Awaitable[DeletionMark]]
+    until_reached: UntilReached
+    schemas: SchemaRegistry
+    dialer: Dialer = field(default_factory=NoDialer)
+    sending_values: asyncio.Lock = field(default_factory=asyncio.Lock)
+    receiving_values: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held for each comparison of values, so that a broker has at most two tables of them."""
+    discarded: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """The number of messages discarded without being replicated, by namespace label and peer.
+
+    The counts are kept here rather than in the topic, so that the metrics still show them after the
+    topic is unloaded.
+    """
+
+    def count_discarded(self, namespace: str, peer: str, messages: int) -> None:
+        if messages <= 0:
+            return
+        if (namespace, peer) not in self.discarded and len(self.discarded) >= MAX_DISCARD_SERIES:
+            namespace = ""
+        self.discarded[namespace, peer] += messages
+
+
+class ReplicatedTopic(Protocol):
+    """The members of `Topic` that replication uses."""
+
+    policies: TopicPolicies
+    log: TopicLog
+    schedule: Schedule
+    compactor: Compactor
+    publish_gate: PublishGate
+    meters: Meters
+    closing: bool
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def is_draining(self) -> bool: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    def entry_stored(self, size_bytes: int) -> None: ...
+
+    def messages_stored(self) -> None: ...
+
+    def peer_advanced(self) -> None: ...
+
+    def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription: ...
+
+    async def delete_subscription(self, name: str) -> None: ...
+
+    def fail(self, error: MagnetarError) -> None: ...
+
+
+class StateLedger(Protocol):
+    """The members of `TopicState` that replication uses."""
+
+    replication: ReplicationState
+    schedule: SchedulePositions
+    checkpoint_position: Position
+
+    @property
+    def subscriptions(self) -> Mapping[str, Subscription]: ...
+
+    def write(self, record: StateRecord, on_done: OnDone) -> None: ...
+
+    def checkpoint(self, on_done: OnDone) -> None: ...
+
+
+class Replica:
+    def __init__(self, topic: ReplicatedTopic, ledger: StateLedger, site: Site) -> None:
+        self.topic = topic
+        self.log = topic.log
+        self.ledger = ledger
+        self.state = ledger.replication
+        self.site = site
+        self.limits = site.limits.replication
+        self.clock = site.clock
+
+    @property
+    def origin(self) -> str:
+        """The name by which peers identify this topic as the origin of a message.
+
+        Locally stored state uses the constant `HERE` in place of this name.
+        """
+        return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
+
+    @property
+    def end(self) -> Progress:
+        """The current end of the log and of the schedule."""
+        schedule = self.ledger.schedule
+        return Progress(self.log.end_ordinal, schedule.position, schedule.next_sequence)
+
+    def lists(self, cluster: str) -> bool:
+        """Return whether the `replication_clusters` policy names a cluster.
+
+        A cluster's subscription updates are accepted only if the policy names that cluster.
+        """
+        return cluster in self.topic.policies.clusters
+
+    @property
+    def is_listed(self) -> bool:
+        return self.lists(self.site.peers.own_name)
+
+    async def first_ordinal(self) -> int:
+        """Return the offset of the oldest retained message."""
+        for info in self.log.managed.record.ledgers:
+            if self.log.managed.entries_of(info):
+                return await self.log.first_ordinal_of(info.ledger_id) or 0
+        return self.log.end_ordinal
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether the topic keeps the latest value of each key."""
+        return self.topic.compactor.needed_from is not None
+
+    @property
+    def compares_values(self) -> bool:
+        return self.state.verifies and self.site.level() >= REPLICATED_VALUES
+
+    async def values_start(self) -> int:
+        """Return the ordinal from which a compacted topic has lost no value."""
+        first = await self.first_ordinal()
+        return first if (run := self.log.compacted_run) is None else run.start
+
+    def record(self, record: ReplicationRecord, on_done: OnDone = lambda _error: None) -> None:
+        """Apply a record to the state and write it. A failed write closes the topic."""
+        self.state.apply(record)
+        self.ledger.write(record, on_done)
+
+    async def record_durably(self, record: ReplicationRecord) -> None:
+        """Apply and write a record, and wait until it and all earlier records are durable."""
+        await done(partial(self.record, record))
+
+    def span_of(self, run: Run, mask: int = 0) -> pb.Span:
+        """Convert a range of messages to protobuf.
+
+        `mask` is a bitmask that selects messages within the range, where 0 means the whole range.
+        """
+        origin, ledger_id, scheduled = run.ledger
+        return pb.Span(
+            origin=origin or self.origin,
+            ledger_id=ledger_id,
+            scheduled=scheduled,
+            number=run.number,
+            length=run.length,
+            mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"),
+        )
+
+    def ledger_of(self, span: pb.Span) -> OriginLedger:
+        origin = HERE if span.origin == self.origin else span.origin
+        return OriginLedger(origin, span.ledger_id, span.scheduled)
+
+
+async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
+    """Run coroutines concurrently until one of them ends, then cancel those still running.
+
+    If the first coroutine to end raised an exception, the exception propagates.
+    """
+    tasks = [asyncio.ensure_future(one) for one in work]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        next(task for task in tasks if task.done()).result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

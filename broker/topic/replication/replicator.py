@@ -1,0 +1,400 @@
+"""Replicates a topic to one peer cluster: tracks what the peer has confirmed, and reconnects."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
+from typing import Final
+
+from broker.topic.replication.comparison import Comparison
+from broker.topic.replication.cursor_changes import CursorChanges
+from broker.topic.replication.layout_order import shape_of
+from broker.topic.replication.link import OutboundLink
+from broker.topic.replication.replica import Replica, until_first_ends
+from broker.topic.replication.routes import Route
+from broker.topic.replication.selection import Selection
+from broker.topic.replication.sender import PendingFrame, Sender
+from broker.topic.replication.value_replicator import (
+    COMPARING,
+    FAILED,
+    UNSUPPORTED,
+    ValueReplicator,
+)
+from broker.topic.schedule.core import NOTHING
+from broker.topic.schedule.records import decode_schedule_record
+from broker.topic.state.origin_map import Run, cluster_of, key_after, key_of, place_of
+from broker.topic.state.replication_records import PeerCursor, Progress
+from broker.topic.state.replication_state import Watermarks
+from broker.topic.traffic import TrafficCounter
+from magnetar.admin.inspection_values import PeerTrace
+from magnetar.admin.topic_values import ReplicationStats
+from magnetar.entry import ScheduleMark, SchedulePlace
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotOwner,
+    PartitionNotFound,
+    TopicNotFound,
+)
+from magnetar.links.backoff import Backoff
+from magnetar.wire import broker_pb2 as pb
+from tenants.policies import ReplicationStart
+
+SCAN_PAGE_MESSAGES: Final = 1_000
+
+_log = logging.getLogger(__name__)
+
+
+def connecting_to(peer: str) -> str:
+    """Return the status text for a link whose first connection attempt is still running."""
+    return f"connecting to {peer}"
+
+
+def values_gap(link: ReplicationStats) -> str:
+    """Return why a peer may lack some values of a compacted topic, or ""."""
+    if link.values_status == COMPARING:
+        return f"the compacted values are being compared with {link.cluster}"
+    if link.values_status == FAILED:
+        return f"cannot compare the compacted values with {link.cluster}; see the broker's log"
+    if link.values_status == UNSUPPORTED:
+        return (
+            f"{link.cluster} may lack compacted values; comparing them needs release 0.4 on all"
+            " brokers of both clusters"
+        )
+    if link.missing_values:
+        return (
+            f"compacted values that {link.cluster} lacks: {link.missing_values:,}; publish them"
+            " again there"
+        )
+    return ""
+
+
+class Replicator:
+    """Replicates a topic to one peer. Its task runs from construction until `stop`."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        route: Route,
+        senders: Collection[str],
+        values_changed: Callable[[], None],
+    ) -> None:
+        self._replica = replica
+        self._senders = senders
+        self._route = route
+        self._peer = route.peer
+        self._selection = Selection(replica, route)
+        self.changes = CursorChanges(replica)
+        self.values = ValueReplicator(replica, route, values_changed)
+        self.traffic = TrafficCounter(replica.clock.monotonic_s())
+        self.sender: Sender | None = None
+        self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
+        self._problem = ""
+        self._is_healthy = False
+        self._oldest_ms = 0
+        """A lower bound for the append times in the backlog, or 0 if unknown."""
+        self._dated: Progress | None = None
+        self._scanned: ScheduleMark | None = NOTHING
+        """The sort key of the last delayed message that `check_missed` has checked.
+
+        The peer has every delayed message up to this key. The value is None once the whole schedule
+        has been checked.
+        """
+        self._has_missed = False
+        self.removed_at_peer_ms = 0
+        """When the peer last reported that it has deleted this draining partition, or 0."""
+        self._task = asyncio.get_running_loop().create_task(
+            self._run(), name=f"replication to {route.peer}"
+        )
+
+    @property
+    def cursor(self) -> PeerCursor:
+        return self._replica.state.cursors[self._peer]
+
+    def stop(self) -> None:
+        self._task.cancel()
+
+    async def _run(self) -> None:
+        try:  # what the peer has missed must not change once something was sent
+            await self._replica.record_durably(self.cursor)
+        except MagnetarError:
+            return  # the topic is closing
+        while True:
+            await self._attempt()
+            await self._replica.clock.sleep(self._backoff.next_s())
+
+    async def _attempt(self) -> None:
+        try:
+            await self._connect_and_send()
+        except Exception as error:
+            was_healthy, self._is_healthy = self._is_healthy, False
+            if was_healthy and isinstance(error, NotOwner | ConnectionFailed):
+                return  # the peer's topic may only be moving; the next attempt will show
+            if not self._problem:
+                _log.warning(
+                    "%s: replication to %s waits: %s",
+                    self._replica.topic.name,
+                    self._peer,
+                    error,
+                    exc_info=not isinstance(error, MagnetarError),
+                )
+            self._problem = f"cannot send to {self._peer}: {error}"
+
+    async def _connect_and_send(self) -> None:
+        replica = self._replica
+        self._advance(Progress(await replica.first_ordinal()))
+        await self._inspect_backlog()
+        await self.check_missed()
+        comparison = Comparison(replica, self._route, self._senders)
+        began_ms = replica.clock.wall_ms()
+        try:
+            link, reply = await self._open()
+        except PartitionNotFound:
+            if not self._is_drained:
+                raise
+            self.removed_at_peer_ms, self._problem = began_ms, ""
+            self.values.disconnected(is_removed=True)
+            return
+        self.removed_at_peer_ms = 0
+        try:
+            first_kept = await replica.first_ordinal()
+            await self._continue_from(comparison.cursor_after(reply, first_kept))
+            self._selection.peer_verifies = reply.HasField("holdings")
+            self._selection.peer_formats = reply.entry_formats
+            self._selection.ids_went_back = comparison.ids_went_back(reply)
+            self.changes.ignored = reply.ignores_subscriptions
+            self.sender = Sender(
+                replica, self._route, self._selection, self.changes, self._confirmed
+            )
+            self.values.connected(peer_compares=reply.compares_values)
+            await until_first_ends(self.sender.run(link), self.values.run())
+        finally:
+            self.sender = None
+            self.values.disconnected()
+            link.close()
+
+    async def _open(self) -> tuple[OutboundLink, pb.ReplicateReply]:
+        """Open a link, creating the topic at the peer if necessary.
+
+        A topic that the peer deleted on purpose is re-created only when there are new messages to
+        send. A topic that the peer lost, for example in a restore, is re-created at once.
+        """
+        site, name = self._replica.site, self._replica.topic.name
+        opening = pb.OpenReplication(
+            topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
+        )
+        if self._is_drained and self._is_empty:
+            return await site.dialer.open(opening)
+        if self.cursor.topic_created_ms and not self.backlog_messages:
+            try:
+                return await site.dialer.open(opening)
+            except TopicNotFound:
+                if self.cursor.check is None or await site.dialer.has_deleted(
+                    self._peer, name, self.cursor.topic_created_ms
+                ):
+                    raise
+        await site.dialer.create_topic(self._peer, await shape_of(self._replica))
+        return await site.dialer.open(opening)
+
+    @property
+    def _is_drained(self) -> bool:
+        """Whether a resize has removed this partition, and the peer has all its messages."""
+        return self._replica.topic.is_draining and not self.backlog_messages
+
+    @property
+    def _is_empty(self) -> bool:
+        log = self._replica.log
+        return not (log.managed.entries or log.compacted_run or self._replica.topic.schedule.count)
+
+    async def _continue_from(self, cursor: PeerCursor) -> None:
+        before = self.cursor
+        is_recreated = before.topic_created_ms not in (0, cursor.topic_created_ms)
+        if is_recreated or cursor.confirmed != before.confirmed:
+            self.changes = CursorChanges(self._replica)
+        if cursor != before:
+            self._scanned = NOTHING
+            self._count_discarded(cursor.dropped_messages - before.dropped_messages)
+            await self._replica.record_durably(cursor)
+            await self.check_missed()
+
+    def _confirmed(self, pending: PendingFrame) -> None:
+        for on_confirmed in pending.on_confirmed:
+            on_confirmed()
+        if pending.sent and (check := self.cursor.check):
+            sent = tuple(Watermarks([*check.sent, *pending.sent]))
+            self._replica.state.apply(replace(self.cursor, check=replace(check, sent=sent)))
+        self._advance(pending.end)
+        self.values.confirmed()
+        self.traffic.count(pending.messages, pending.size_bytes)
+        self._replica.topic.meters.replicated.count(pending.messages, pending.size_bytes)
+        caught_up = pending.end == self._replica.end
+        self._oldest_ms = 0 if caught_up else pending.oldest_ms or self._oldest_ms
+        if not self._is_healthy and (pending.messages or caught_up):
+            if self._problem:
+                _log.info("%s: replication to %s continues", self._replica.topic.name, self._peer)
+            self._problem, self._is_healthy = "", True
+            self._backoff.reset()
+
+    def _advance(self, to: Progress) -> None:
+        cursor = self.cursor
+        self._replica.state.apply(replace(cursor, confirmed=cursor.confirmed.furthest(to)))
+        self._replica.topic.peer_advanced()
+
+    def give_up_below(self, ordinal: int) -> None:
+        """Discard the peer's backlog before the message offset `ordinal`. It will never be sent."""
+        dropped = sum(end - first for first, end in self._backlog(ordinal))
+        self._advance(Progress(ordinal))
+        if dropped:
+            cursor, check = self.cursor, self.cursor.check
+            self._replica.record(
+                replace(
+                    cursor,
+                    dropped_messages=cursor.dropped_messages + dropped,
+                    check=check and replace(check, start=max(check.start, ordinal)),
+                )
+            )
+            self._count_discarded(dropped)
+
+    def _count_discarded(self, messages: int) -> None:
+        replica = self._replica
+        replica.site.count_discarded(replica.topic.meters.namespace, self._peer, messages)
+
+    # --- the backlog
+
+    def _backlog(self, end: int) -> Iterator[tuple[int, int]]:
+        """Yield the ranges of message offsets that this peer may still need.
+
+        The ranges start at the first unconfirmed message and stop before the offset `end`.
+        """
+        first, origins = self.cursor.confirmed.ordinal, self._replica.state.log
+        yield from self._replica.log.gaps.outside(first, min(origins.first, end))
+        for run in origins.between(first, end):
+            if self._selection.may_want(run):
+                yield run.first, run.end
+
+    def _logged_messages(self) -> int:
+        return sum(end - first for first, end in self._backlog(self._replica.log.end_ordinal))
+
+    def _delayed_messages(self) -> int:
+        """Return the number of delayed messages that the peer has not confirmed.
+
+        If the only unconfirmed changes to the schedule are cancellations, the result is 1, so that
+        the backlog does not look empty.
+        """
+        confirmed, end = self.cursor.confirmed, self._replica.end
+        return max(end.sequence - confirmed.sequence, 1) if confirmed.record < end.record else 0
+
+    @property
+    def backlog_messages(self) -> int:
+        return self._logged_messages() + self._delayed_messages()
+
+    def messages_stored(self) -> None:
+        self._oldest_ms = self._oldest_ms or self._replica.clock.wall_ms()
+        if self.sender is not None:
+            self.sender.wake()
+
+    async def _inspect_backlog(self) -> None:
+        """Move the cursor past messages that are not for this peer, and find the backlog's age."""
+        log = self._replica.log
+        wanted = next((first for first, _ in self._backlog(log.end_ordinal)), log.end_ordinal)
+        self._advance(Progress(wanted))
+        confirmed = self.cursor.confirmed
+        if confirmed != self._dated:
+            entry = await log.next_stored(await log.before_ordinal(confirmed.ordinal))
+            records = await log.managed.schedule.read_after(confirmed.record, 1, 1)
+            times_ms = [decode_schedule_record(one.body).header.append_time_ms for one in records]
+            times_ms += [entry.append_time_ms] if entry else []
+            self._oldest_ms = min(times_ms, default=0)
+            self._dated = confirmed if times_ms else None
+
+    async def check_missed(self) -> None:
+        """Check whether the schedule has a delayed message that the peer's schedule lacks."""
+        while self.cursor.missed and self._scanned is not None:
+            page = await self._replica.topic.schedule.waiting(
+                self._scanned, SCAN_PAGE_MESSAGES, lambda _mark, due: key_of(due.name)
+            )
+            self._has_missed = any(self._selection.was_missed(key) for _, key in page)
+            if self._has_missed:
+                return
+            self._scanned = page[-1][0] if page else None
+
+    def trace(self, ordinal: int) -> PeerTrace:
+        """Return whether the peer has the message with this offset."""
+        cursor, peer = self.cursor, self._peer
+        run = self._replica.state.log.at(ordinal)
+        if run is not None and not self._selection.may_want(run):
+            if cluster_of(run.ledger.origin) == peer:
+                return PeerTrace(peer, "origin")
+            if not self._route.carries(run.ledger.origin):
+                return PeerTrace(peer, "sent_by_origin")
+            if run.ledger.scheduled:
+                return self._trace_fired(run)
+        if ordinal >= cursor.confirmed.ordinal:
+            return PeerTrace(peer, "waiting", self.stats().waiting)
+        from_latest = self._replica.topic.policies.replication_start is ReplicationStart.LATEST
+        if ordinal < cursor.check.start if cursor.check else cursor.dropped_messages or from_latest:
+            return PeerTrace(
+                peer, "unknown", "replication began after this message, or dropped a later one"
+            )
+        return PeerTrace(peer, "confirmed")
+
+    def _trace_fired(self, run: Run) -> PeerTrace:
+        """Trace a delayed message that is due, which was sent when it was scheduled."""
+        known = next(self._replica.state.schedule.find(run.ledger, run.number, 1), None)
+        if known is None:
+            return PeerTrace(self._peer, "confirmed")
+        return self.trace_delayed(place_of(known.first))
+
+    def trace_delayed(self, place: SchedulePlace) -> PeerTrace:
+        """Return whether the peer has the delayed message with this id."""
+        key, peer = key_of(place), self._peer
+        run = self._replica.state.schedule.at(key)
+        if run is not None and not self._route.carries(run.ledger.origin):
+            is_origin = cluster_of(run.ledger.origin) == peer
+            return PeerTrace(peer, "origin" if is_origin else "sent_by_origin")
+        if self._selection.was_missed(key):
+            return PeerTrace(peer, "waiting", "it is sent when it is due")
+        if key >= key_after(self.cursor.confirmed.record):
+            return PeerTrace(peer, "waiting", self.stats().waiting)
+        return PeerTrace(peer, "confirmed")
+
+    def stats(self) -> ReplicationStats:
+        if self.removed_at_peer_ms and self._is_drained:
+            dropped = self.cursor.dropped_messages
+            return ReplicationStats(
+                self._peer,
+                connected=True,
+                dropped_messages=dropped,
+                values_status=self.values.status,
+            )
+        log, clock, sender = self._replica.log, self._replica.clock, self.sender
+        first, logged = self.cursor.confirmed.ordinal, self._logged_messages()
+        messages, lags = logged + self._delayed_messages(), self.changes.lags()
+        age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
+        waiting = sender.waiting if sender else self._problem or connecting_to(self._peer)
+        if self._has_missed and not waiting:
+            waiting = (
+                f"delayed messages from before {self._peer} was added or restored are sent only"
+                " when due"
+            )
+        stats = ReplicationStats(
+            self._peer,
+            connected=sender is not None,
+            backlog_messages=messages,
+            backlog_bytes=log.index.bytes_from(first)
+            * logged
+            // max(log.messages_between(first, log.end_ordinal), 1),
+            backlog_seconds=max(age_ms, 0) / 1000,
+            pending_acknowledgements=sum(one.pending_acknowledgements for one in lags),
+            subscriptions=lags,
+            waiting=waiting or self.changes.problem,
+            outgoing=self.traffic.read(clock.monotonic_s()),
+            dropped_messages=self.cursor.dropped_messages,
+            values_status=self.values.status,
+            missing_values=self.values.missing,
+        )
+        if self._replica.topic.policies.failover_pending and not stats.waiting:
+            return replace(stats, waiting=values_gap(stats))  # release 0.3 reports only this field
+        return stats

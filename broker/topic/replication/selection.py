@@ -1,0 +1,302 @@
+"""Turns log entries and schedule records into the batches to replicate to one peer.
+
+A batch is sent whole unless some of its messages are not for the peer. In that case the batch is
+split into ranges of consecutive messages, and each range is sent as a separate batch. The split is
+needed because a replicated batch carries only its first message's id, and so cannot have gaps.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
+from broker.topic.replication.replica import Replica
+from broker.topic.replication.routes import Route
+from broker.topic.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
+from broker.topic.state.cursor import full_mask
+from broker.topic.state.origin_map import (
+    HERE,
+    OriginLedger,
+    Run,
+    cluster_of,
+    key_of,
+    schedule_number,
+)
+from broker.topic.state.replication_records import OriginsForgotten, PeerCursor
+from broker.topic.state.replication_state import DUE, VALUE, Copied, Watermarks, fired_keys
+from ledger.position import Position
+from magnetar import dead_letter
+from magnetar.cluster_names import CLUSTERS_PROPERTY
+from magnetar.entry import (
+    EntryHeader,
+    EntryView,
+    Flag,
+    Origin,
+    SchedulePlace,
+    convert,
+    formats_needed,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+    select,
+    with_delivery_times,
+    with_transaction,
+)
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.network import Buffer
+from magnetar.wire import broker_pb2 as pb
+
+_CLUSTERS_KEY: Final = CLUSTERS_PROPERTY.encode()
+_NEVER_MS: Final = 1 << 47
+
+_log = logging.getLogger(__name__)
+
+
+class Selection:
+    """Chooses the messages to replicate to one peer.
+
+    Each `add_*` method adds messages to a frame and returns how many it added.
+    """
+
+    def __init__(self, replica: Replica, route: Route) -> None:
+        self._replica = replica
+        self._state = replica.state
+        self._route = route
+        self._sent = Watermarks()
+        self.peer_verifies = False
+        """Whether the peer supports comparing topics to detect lost messages (G9).
+
+        If true, the peer also accepts delayed messages that became due before they were replicated.
+        """
+        self.ids_went_back = False
+        self.peer_formats = 0
+        """The `Formats` bits of the batches that the peer stores."""
+
+    def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
+        """Return the progress of sending since the last call.
+
+        For each cluster's topic whose messages were added to frames, the result has the id after
+        the last such message.
+        """
+        sent, self._sent = self._sent, Watermarks()
+        return tuple(sent)
+
+    @property
+    def _cursor(self) -> PeerCursor:
+        return self._state.cursors[self._route.peer]
+
+    def _is_refilled(self, ordinal: int) -> bool:
+        check = self._cursor.check
+        return check is not None and ordinal < check.refill_below
+
+    def _may_send(self, origin: str) -> bool:
+        check = self._cursor.check
+        return self._route.carries(origin) or (check is not None and origin in check.origins)
+
+    def may_want(self, run: Run) -> bool:
+        """Return whether the message range `run` may contain messages for this peer.
+
+        This checks only where the messages were first published, and does not read them.
+        """
+        origin = run.ledger.origin
+        if self._is_refilled(run.first):
+            return self._may_send(origin)
+        if not run.ledger.scheduled:
+            return self._route.carries(origin)
+        if not (self._may_send(origin) and (self._cursor.missed or self._route.ring)):
+            return False
+        known = next(self._state.schedule.find(run.ledger, run.number, 1), None)
+        return known is None or self.was_missed(known.first)
+
+    def was_missed(self, key: int) -> bool:
+        return any(first <= key < end for first, end in self._cursor.missed)
+
+    def add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
+        if isinstance(entry, AbortedEntry):  # the peer erases the rest by its own compaction
+            return 0
+        before = len(frame.copies)
+        added = self._add_entry(frame, entry)
+        for copy in frame.copies[before:]:
+            copy.append_time_ms = entry.append_time_ms
+        return added
+
+    def _add_entry(self, frame: pb.ReplicateRequest, entry: StoredEntry) -> int:
+        prefix, batch = parse_prefix(entry.body)
+        first, mask = entry.first_ordinal, full_mask(entry.count)
+        own = self._state.own_ledger(entry.ledger_id)
+        copied = Copied(Origin(HERE, own.ledger_id, entry.entry_id), first)
+        if prefix.origin is not None:
+            if prefix.origin.entry_id == VALUE:
+                return 0
+            ledger = self._state.ledger_of(prefix.origin)
+            wanted = self._may_send if self._is_refilled(first) else self._route.carries
+            if not wanted(ledger.origin):
+                return 0
+            if self.peer_verifies or not ledger.scheduled:
+                origin = Origin(ledger.origin, ledger.ledger_id, prefix.origin.entry_id)
+                copied = Copied(origin, prefix.watermark)
+        # The peer fires delayed messages itself, except those that its schedule lacks (G4).
+        added = 0
+        for index, key in enumerate(fired_keys(prefix, batch)):
+            is_lacking = self.was_missed(key) or self._is_refilled(first)
+            run = self._state.log.at(first + index) if is_lacking else None
+            if run and run.ledger.scheduled and self.peer_verifies:
+                added += self._add_due(frame, run, batch, index)
+            elif is_lacking and (run is None or run.ledger.origin == HERE):
+                continue
+            mask ^= 1 << index
+        is_renamed = prefix.mark or (prefix.origin and prefix.origin.entry_id == DUE)
+        if mask and is_renamed and not self.peer_verifies and self._state.verifies:
+            # The map lists them under other ids, so the peer could later take these for lost.
+            self._replica.record(OriginsForgotten(((own, entry.end_ordinal),)))
+        return added + self._add_batch(frame, copied, batch, mask)
+
+    def _add_due(self, frame: pb.ReplicateRequest, run: Run, batch: Buffer, index: int) -> int:
+        origin, ledger_id, _ = run.ledger
+        if not self._may_send(origin):
+            return 0
+        copied = Copied(Origin(origin, ledger_id, DUE), run.number)
+        return self._add_batch(frame, copied, select(EntryView(batch, verify=False), [index]), 1)
+
+    def add_record(self, frame: pb.ReplicateRequest, at: Position, record: ScheduleRecord) -> int:
+        own = self._state.own_ledger(at.ledger_id, scheduled=True)
+        copied = record.header.copied or Copied(
+            Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id)
+        )
+        if not self._route.carries(copied.origin.cluster_id):
+            return 0
+        match record:
+            case BatchScheduled():
+                return self._add_batch(frame, copied, *self._current_batch(at, record))
+            case Cancelled():
+                frame.cancelled.extend(self._spans(*record.targets))
+            case Moved():
+                due_ms = self._replica.topic.schedule.core.history.moved_to_ms(record.target.place)
+                for span in self._spans(record.target):
+                    copy = self._add_copy(frame, copied)
+                    copy.moved.CopyFrom(span)
+                    copy.deliver_at_ms = due_ms or EntryView(record.batch).deliver_at_ms(0)
+        return 0
+
+    def _current_batch(self, at: Position, record: BatchScheduled) -> tuple[Buffer, int]:
+        """Return a delayed batch with its current delivery times, and a bitmask of the messages to
+        send.
+
+        All cancellations and reschedulings so far are already applied to the result. Otherwise a
+        peer that is catching up could deliver a message at its old time, before the change arrives.
+        """
+        history, batch = self._replica.topic.schedule.core.history, record.batch
+        times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
+        mask = full_mask(len(times_ms))
+        if not history:
+            return batch, mask
+        for index in range(len(times_ms)):
+            place = SchedulePlace(at.ledger_id, at.entry_id, index)
+            if history.was_cancelled(place) and record.header.copied:
+                times_ms[index] = _NEVER_MS  # in a ring, the peer must pass the cancellation on
+            elif history.was_cancelled(place):
+                mask ^= 1 << index
+            elif due_ms := history.moved_to_ms(place):
+                times_ms[index] = due_ms
+        return with_delivery_times(batch, times_ms), mask
+
+    def _spans(self, *targets: Target) -> list[pb.Span]:
+        runs = (self._state.schedule.at(key_of(target.place)) for target in targets)
+        return [self._replica.span_of(run) for run in runs if run]
+
+    def _add_batch(
+        self, frame: pb.ReplicateRequest, copied: Copied, batch: Buffer, mask: int
+    ) -> int:
+        if not mask:
+            return 0
+        if (header := parse_header(batch)).flags & Flag.TRANSACTION:
+            header = parse_header(batch := with_transaction(batch, 0))
+        try:
+            if cluster_of(copied.origin.cluster_id) != self._route.peer:
+                mask &= ~_withheld(batch, header, self._route.peer)
+            whole = mask == full_mask(header.count)
+            pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
+            pieces = [(index, self._readable(piece)) for index, piece in pieces]
+        except InvalidFrame as error:  # malformed by its producer, so no consumer can read it
+            _log.error(
+                "%s: a malformed batch of %r is not replicated: %s",
+                self._replica.topic.name,
+                header.producer_name,
+                error,
+            )
+            return 0
+        for index, piece in pieces:
+            self._add_copy(frame, copied, index).batch = piece
+        origin, number = copied
+        ledger = OriginLedger(
+            origin.cluster_id, origin.ledger_id, header.delayed or origin.entry_id == DUE
+        )
+        self._sent.advance(ledger, number + mask.bit_length())
+        return mask.bit_count()
+
+    def _readable(self, batch: bytes) -> bytes:
+        is_readable = not formats_needed(batch) & ~self.peer_formats
+        return batch if is_readable else convert(batch, self.peer_formats)
+
+    def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
+        origin, number = copied
+        frame.ids_went_back = self.ids_went_back
+        return frame.copies.add(
+            origin=origin.cluster_id or self._replica.origin,
+            ledger_id=origin.ledger_id,
+            entry_id=origin.entry_id,
+            number=number + index,
+        )
+
+
+def withheld(entry: StoredEntry, peer: str) -> int:
+    """Return a bitmask of the messages in a log entry that are not meant for `peer`."""
+    prefix, batch = parse_prefix(entry.body)
+    if prefix.origin is not None and cluster_of(prefix.origin.cluster_id) == peer:
+        return 0
+    try:
+        mask = _withheld(batch, parse_header(batch), peer)
+    except InvalidFrame:
+        return full_mask(entry.count)
+    if not (mask and entry.picked):
+        return mask
+    indexes = indexes_of(entry.picked)
+    return sum(1 << indexes[place] for place in indexes_of(mask))
+
+
+def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
+    """Return a bitmask of the messages in a batch that must not be sent to `peer`.
+
+    Dead letters are withheld, and so are messages that are restricted to other clusters.
+    """
+    if not header.properties_bytes:
+        return 0
+    start = header.columns_start + header.columns_bytes
+    by_broker = header.flags & Flag.PROVENANCE
+    if not by_broker and _CLUSTERS_KEY not in bytes(batch[start : start + header.properties_bytes]):
+        return 0
+    view, mask = EntryView(batch, verify=False), 0
+    for index in range(header.count):
+        properties = view.properties(index)
+        chosen = properties.get(CLUSTERS_PROPERTY, peer).replace(",", " ").split()
+        if peer not in chosen or (by_broker and dead_letter.TOPIC in properties):
+            mask |= 1 << index
+    return mask
+
+
+def cut(batch: Buffer, mask: int) -> Iterator[tuple[int, bytes]]:
+    """Split a batch into smaller batches of consecutive messages, keeping only selected messages.
+
+    `mask` is a bitmask of the messages to keep. Each yielded pair has the original index of a new
+    batch's first message, and the new batch.
+    """
+    return cut_view(EntryView(batch, verify=False), mask)
+
+
+def cut_view(view: EntryView, mask: int) -> Iterator[tuple[int, bytes]]:
+    """Like `cut`, for a batch that is already decoded."""
+    for ones in re.finditer("1+", f"{mask:b}"[::-1]):
+        yield ones.start(), select(view, range(*ones.span()))

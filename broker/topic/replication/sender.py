@@ -1,0 +1,307 @@
+"""Sends a topic's messages over one link, with many frames in flight, until the link fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from broker.topic.log.log_reader import LogReader
+from broker.topic.rates.rate import Limit, Rate
+from broker.topic.replication.cursor_changes import CursorChanges, OnConfirmed
+from broker.topic.replication.layout_order import LayoutOrder
+from broker.topic.replication.link import Link
+from broker.topic.replication.replica import Replica, until_first_ends
+from broker.topic.replication.routes import Route
+from broker.topic.replication.schema_versions import SentSchemas
+from broker.topic.replication.selection import Selection
+from broker.topic.schedule.records import Cancelled, decode_schedule_record
+from broker.topic.state.origin_map import HERE, OriginLedger
+from broker.topic.state.replication_records import Progress
+from ledger.log_entry import LogEntry
+from magnetar.entry import parse_header
+from magnetar.errors import OperationTimeout
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_exception
+
+FRAME_ENTRIES: Final = 512
+FRAMES_IN_FLIGHT: Final = 256
+MAX_PENDING_CLAIMS: Final = 256
+"""The maximum number of queued notices that tell the peer "you have all messages up to time T".
+
+At this limit a new notice replaces the newest queued one, so T advances in larger steps.
+"""
+BUSY_HEARTBEAT_FACTOR: Final = 8
+"""The factor by which heartbeats are more frequent while messages flow."""
+SLOW_S: Final = 3.0
+"""How long a frame may stay unconfirmed before the replication status reports the delay."""
+
+
+def until_tick_s(now_s: float, step_s: float) -> float:
+    """Return the time to sleep so as to wake when the clock is at a multiple of `step_s`.
+
+    The result is between 0.5 and 1.5 times `step_s`. All topics then wake together, so their bookie
+    commits and socket writes can be batched.
+    """
+    return 1.5 * step_s - (now_s + step_s / 2) % step_s
+
+
+def rate_limit(replica: Replica) -> Limit:
+    policies = replica.topic.policies
+    return Limit(
+        "replication_rate", policies.replication_rate_messages, policies.replication_rate_bytes
+    )
+
+
+class _Claim(NamedTuple):
+    """A notice that tells the peer up to what time it has received all messages.
+
+    `complete_until_ms` gives that time for each origin cluster. The notice is held back until the
+    log and the schedule have been sent up to the position `end`.
+    """
+
+    end: Progress
+    complete_until_ms: Mapping[str, int]
+
+
+@dataclass(slots=True)
+class PendingFrame:
+    """The bookkeeping for a frame that the peer has not confirmed yet."""
+
+    began_s: float
+    end: Progress
+    oldest_ms: int = 0
+    messages: int = 0
+    size_bytes: int = 0
+    on_confirmed: list[OnConfirmed] = field(default_factory=list)
+    sent: tuple[tuple[OriginLedger, int], ...] = ()
+    """For each origin, the id that follows the frame's last message from that origin."""
+
+
+class Sender:
+    """Sends frames over one link.
+
+    The `confirmed` callback is called, in order, for each frame that the peer has stored.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        route: Route,
+        selection: Selection,
+        changes: CursorChanges,
+        confirmed: Callable[[PendingFrame], None],
+    ) -> None:
+        self._replica = replica
+        self._route = route
+        self._changes = changes
+        self._confirmed = confirmed
+        self._limits = replica.limits
+        self._clock = replica.clock
+        self._selection = selection
+        self._schemas = SentSchemas(replica)
+        self._work = asyncio.Event()
+        self.wake = self._work.set
+        self._reader = LogReader(
+            replica.log, replica.site.limits, replica.clock, self.wake, lambda: self._cursor.ordinal
+        )
+        self._order = LayoutOrder(replica, route, self._reader, self.wake)
+        self._records: deque[LogEntry] = deque()
+        self._sent = self._cursor._replace(ordinal=-1)
+        self._rate = Rate(rate_limit(replica), self._clock.monotonic_s())
+        self._claims: deque[_Claim] = deque()
+        self._changes_due = self._frame_due = True
+        self.in_flight: deque[PendingFrame] = deque()
+
+    @property
+    def _cursor(self) -> Progress:
+        return self._replica.state.cursors[self._route.peer].confirmed
+
+    @property
+    def waiting(self) -> str:
+        """The reason why sending is delayed, or empty if it is not."""
+        waited_s = self._clock.monotonic_s() - self.in_flight[0].began_s if self.in_flight else 0
+        if waited_s > SLOW_S:
+            return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
+        if self._throttled_s() and not self._has_sent(self._replica.end):
+            return f"replication is limited to {self._rate.limit}"
+        return self._reader.problem or self._order.waiting
+
+    def marks_changed(self) -> None:
+        self._order.refresh()
+        self.wake()
+
+    def subscriptions_changed(self) -> None:
+        self._changes_due = True
+        self.wake()
+
+    async def run(self, link: Link) -> None:
+        """Send until the link ends, and raise the error that ended it."""
+        self._changes.reset()
+        self._selection.take_sent()
+        try:
+            await until_first_ends(self._listen(link), self._send(link), self._send_heartbeats())
+        finally:
+            self._reader.close()
+            self._order.close()
+
+    async def _listen(self, link: Link) -> None:
+        confirmed = 0
+        while True:
+            try:
+                async with asyncio.timeout(self._limits.heartbeat_s + self._limits.timeout_s):
+                    reply = pb.ReplicateReply.FromString(await link.read())
+            except TimeoutError:
+                raise OperationTimeout(
+                    "replication timed out: the peer cluster did not reply for"
+                    f" {self._limits.timeout_s:g} s (setting replication.timeout_s)"
+                ) from None
+            if reply.HasField("error"):
+                raise to_exception(reply.error)
+            while confirmed < reply.confirmed_frames:
+                confirmed += 1
+                self._confirmed(self.in_flight.popleft())
+            self.wake()
+
+    async def _send_heartbeats(self) -> None:
+        """Periodically store the replication cursor, and queue a heartbeat for the peer.
+
+        The heartbeat tells the peer up to what time it has received all messages.
+        """
+        replica, state = self._replica, self._replica.state
+        while True:
+            times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}
+            claim = _Claim(
+                replica.end,
+                {
+                    cluster or replica.site.peers.own_name: time_ms
+                    for cluster, time_ms in times.items()
+                    if self._route.carries(cluster)
+                },
+            )
+            # The write also proves that no other broker had taken the topic by that time (G7).
+            await replica.record_durably(state.cursors[self._route.peer])
+            if len(self._claims) == MAX_PENDING_CLAIMS:
+                self._claims.pop()
+            self._claims.append(claim)
+            self._frame_due = True
+            self.subscriptions_changed()
+            for _ in range(BUSY_HEARTBEAT_FACTOR):
+                step_s = self._limits.heartbeat_s / BUSY_HEARTBEAT_FACTOR
+                await self._clock.sleep(until_tick_s(self._clock.monotonic_s(), step_s))
+                if replica.end != claim.end:
+                    break
+
+    async def _send(self, link: Link) -> None:
+        while True:
+            self._work.clear()
+            if self._has_capacity() and await self._send_frame(link):
+                await yield_to_loop()
+                continue
+            self._order.check(self._cursor.ordinal)
+            wait_s = self._throttled_s()
+            timer = asyncio.get_running_loop().call_later(wait_s, self.wake) if wait_s else None
+            await self._work.wait()
+            if timer is not None:
+                timer.cancel()
+
+    def _has_capacity(self) -> bool:
+        return len(self.in_flight) < FRAMES_IN_FLIGHT and (
+            sum(pending.size_bytes for pending in self.in_flight) < self._limits.window_bytes
+        )
+
+    def _has_sent(self, end: Progress) -> bool:
+        return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
+
+    async def _send_frame(self, link: Link) -> bool:
+        """Build and send the next frame. Return False if there was nothing to do."""
+        if self._rate.limit != (limit := rate_limit(self._replica)):
+            self._rate = Rate(limit, self._clock.monotonic_s())
+        if self._sent.ordinal < self._cursor.ordinal:  # at first, and after a quota dropped some
+            self._sent = self._sent._replace(ordinal=self._cursor.ordinal)
+            self._reader.seek(await self._replica.log.before_ordinal(self._sent.ordinal))
+        before = self._sent
+        frame, pending = pb.ReplicateRequest(), PendingFrame(self._clock.monotonic_s(), before)
+        await self._add_records(frame, pending)
+        self._add_entries(frame, pending)
+        if self._changes_due or (
+            frame.copies and self._changes.any_acknowledged(before.ordinal, self._sent.ordinal)
+        ):
+            self._add_changes(frame, pending)
+        while self._claims and self._has_sent(self._claims[0].end):
+            frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
+        await self._schemas.add_to(frame)
+        data = frame.SerializeToString()
+        pending.sent = self._selection.take_sent()
+        pending.end, pending.size_bytes = self._sent, len(data) if frame.copies else 0
+        if data or self._frame_due:
+            self._frame_due = False
+            self.in_flight.append(pending)
+            await link.write(data)
+        elif self._sent == before:
+            return False
+        elif self.in_flight:  # only entries that are not for this peer were passed
+            self.in_flight[-1].end = self._sent
+        else:
+            self._confirmed(pending)
+        return True
+
+    async def _add_records(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+        end = self._replica.end
+        if not self._records and self._sent.record < end.record:
+            self._records.extend(
+                await self._replica.log.managed.schedule.read_after(
+                    self._sent.record, FRAME_ENTRIES, self._limits.frame_bytes
+                )
+            )
+            if not self._records:  # confirmed to an earlier owner, which deleted them
+                self._sent = end._replace(ordinal=self._sent.ordinal)
+        while self._records and not self._throttled_s():
+            entry = self._records.popleft()
+            record = decode_schedule_record(entry.body)
+            added = self._selection.add_record(frame, entry.position, record)
+            self._count(pending, added, len(entry.body), record.header.append_time_ms)
+            numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
+            self._sent = Progress(
+                self._sent.ordinal, entry.position, record.header.first_sequence + numbered
+            )
+
+    def _add_entries(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+        ordinal, remaining_bytes = self._sent.ordinal, self._limits.frame_bytes
+        for _ in range(FRAME_ENTRIES):
+            if (
+                remaining_bytes <= 0
+                or self._throttled_s()
+                or (entry := self._reader.next()) is None
+            ):
+                break
+            added = self._selection.add_entry(frame, entry)
+            self._count(pending, added, len(entry.body), entry.append_time_ms)
+            ordinal, remaining_bytes = entry.end_ordinal, remaining_bytes - len(entry.body)
+        ordinal = self._replica.log.gaps.skip(max(ordinal, self._sent.ordinal))
+        self._sent = self._sent._replace(ordinal=ordinal)
+
+    def _add_changes(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+        remaining_bytes = self._limits.frame_bytes
+        for update, on_confirmed in self._changes.take(self._sent.ordinal):
+            frame.subscriptions.append(update)
+            pending.on_confirmed.append(on_confirmed)
+            remaining_bytes -= update.ByteSize()
+            if remaining_bytes <= 0:
+                break
+        self._changes_due = remaining_bytes <= 0
+
+    def _count(
+        self, pending: PendingFrame, messages: int, size_bytes: int, append_time_ms: int
+    ) -> None:
+        if messages:
+            pending.messages += messages
+            pending.oldest_ms = min(pending.oldest_ms or append_time_ms, append_time_ms)
+            if self._rate.limit:
+                self._rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    def _throttled_s(self) -> float:
+        return self._rate.wait_s(1, self._clock.monotonic_s()) if self._rate.limit else 0.0

@@ -1,0 +1,369 @@
+"""Replication of one topic: a replicator for each peer that it sends to, and one receiver."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import replace
+from typing import Final
+
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.replication.link import Link
+from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
+from broker.topic.replication.receiver import Receiver
+from broker.topic.replication.replica import Replica
+from broker.topic.replication.replicator import Replicator
+from broker.topic.replication.routes import Route, routes_of
+from broker.topic.replication.shared_subscriptions import SharedSubscriptions
+from broker.topic.replication.value_receiver import ValueReceiver
+from broker.topic.state.origin_map import Run, key_after
+from broker.topic.state.replication_records import (
+    TRUNCATED,
+    LedgerOffset,
+    PeerCursor,
+    Progress,
+    Received,
+)
+from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.traffic import TrafficCounter
+from magnetar.admin.inspection_values import PeerTrace
+from magnetar.admin.topic_values import OriginStats, ReplicationStats
+from magnetar.entry import SchedulePlace, parse_prefix
+from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
+from magnetar.wire import broker_pb2 as pb
+from metadata.levels import REPLICATION, VERIFIED_REPLICATION
+from tenants.policies import ReplicationStart
+
+TRIMMED_RUNS: Final = 1_000
+"""The number of cross-cluster id ranges to remember for messages already deleted from the log.
+
+A peer may still have these messages and refer to them by id.
+"""
+
+_log = logging.getLogger(__name__)
+
+
+class TopicReplication:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._topic = replica.topic
+        self._state = replica.state
+        self.subscriptions = SharedSubscriptions(replica)
+        self.receiver = Receiver(replica, self.subscriptions)
+        self._replicators: dict[Route, Replicator] = {}
+        self._starting: asyncio.Task[None] | None = None
+        self._collecting: asyncio.TimerHandle | None = None
+        self._problem = "replication is starting"
+        self._warned = False
+        self._one_way = False
+
+    @property
+    def routes(self) -> list[Route]:
+        if not self._replica.log.managed.persistent:
+            return []
+        return routes_of(self._topic.policies, self._replica.site.peers.own_name)
+
+    @property
+    def active(self) -> bool:
+        """Whether the topic replicates to or from a peer. While this is true, the topic stays
+        loaded.
+        """
+        return bool(self.routes or self.receiver.links)
+
+    def traffic_counters(self) -> list[TrafficCounter]:
+        """Return the counter of incoming replication traffic, then each peer's outgoing counter."""
+        if not self._state.tracking:
+            return []
+        return [self.receiver.traffic, *(one.traffic for one in self._replicators.values())]
+
+    # --- lifecycle
+
+    async def load(self) -> None:
+        """Start replicating a loaded topic.
+
+        Call it after loading the state and the schedule, before anything is appended.
+        """
+        self._state.own_origin = self._replica.origin
+        self._state.loaded()
+        if self._state.tracking:
+            self._replica.log.on_entry = self._entry_stored
+            self.subscriptions.release_held(0, self._state.log.end)
+            await begin_offset(self._replica)
+        if self.routes or self._state.tracking:
+            await self._start()
+
+    def follow(self) -> None:
+        """Start or stop replicators to match the topic's current policies."""
+        if self._state.tracking:
+            self._follow_routes()
+        elif self.routes and (self._starting is None or self._starting.done()):
+            self._starting = asyncio.get_running_loop().create_task(self._start())
+
+    async def _start(self) -> None:
+        try:
+            await self._track()
+        except MagnetarError as error:
+            self._problem = str(error)
+        else:
+            self._follow_routes()
+
+    async def _track(self) -> None:
+        """Start recording where each message was first published.
+
+        All existing messages count as published in this cluster.
+        """
+        log, state, site = self._replica.log, self._state, self._replica.site
+        if state.tracking:
+            return
+        if site.level() < REPLICATION:
+            raise NotSupported(
+                f"cannot replicate yet: a broker in cluster {site.peers.own_name} runs an older"
+                " version that does not support replication; replication begins ten minutes after"
+                " all brokers are upgraded"
+            )
+        for info in log.managed.record.ledgers:
+            await log.first_ordinal_of(info.ledger_id)
+        self._topic.refuse_if_closing()
+        if site.level() >= VERIFIED_REPLICATION and not state.tracking:
+            self._replica.record(LedgerOffset(0, 0, next_offset(self._replica)))
+        starts = [
+            (first, info.ledger_id)
+            for info in log.managed.record.ledgers
+            if (first := log.index.first_ordinal_of(info.ledger_id)) is not None
+        ]
+        ends = [*(first for first, _ in starts), log.end_ordinal][1:]
+        for (first, ledger_id), end in zip(starts, ends, strict=True):
+            state.log.add(
+                Run(first, log.messages_between(first, end), state.own_ledger(ledger_id), first)
+            )
+        state.tracking, state.own_origin = True, self._replica.origin
+        log.on_entry = self._entry_stored
+        self._replica.ledger.checkpoint(lambda _error: None)
+
+    def _follow_routes(self) -> None:
+        if self._topic.closing:
+            return
+        routes = self.routes
+        self.receiver.follow()
+        was_one_way, self._one_way = self._one_way, bool(routes) and not self._replica.is_listed
+        if was_one_way or self._one_way:
+            self.subscriptions.keep_local()
+        for route in [route for route in self._replicators if route not in routes]:
+            self._replicators.pop(route).stop()
+        for cursor in list(self._state.cursors.values()):
+            if cursor.active and all(route.peer != cursor.cluster for route in routes):
+                self._replica.record(replace(cursor, active=False))
+        for route in routes:
+            if route not in self._replicators:
+                self._state.apply(self._cursor_for(route.peer))
+                self._replicators[route] = Replicator(
+                    self._replica, route, self.receiver.links, self._values_changed
+                )
+        for subscription in self._replica.ledger.subscriptions.values():
+            self.subscribed(subscription, requested=False)
+
+    def _cursor_for(self, peer: str) -> PeerCursor:
+        before = self._state.cursors.get(peer, PeerCursor(peer, Progress(), active=False))
+        if before.active:
+            return before
+        end = self._replica.end
+        missed = key_after(before.confirmed.record), key_after(end.record)
+        earliest = self._topic.policies.replication_start is ReplicationStart.EARLIEST
+        return PeerCursor(
+            peer,
+            end._replace(ordinal=0) if earliest else end,
+            missed=(*before.missed, missed) if missed[0] < missed[1] else before.missed,
+        )
+
+    async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
+        """Serve a peer's link or comparison. Raises the error that ends it, as any link does."""
+        await self._track()
+        self._follow_routes()
+        if opening.ring and not any(route.ring for route in self._replicators):
+            raise InvalidArgument(
+                "conflicting replication policies: the sending cluster replicates topic"
+                f" {self._topic.name} in a ring, but cluster {opening.receiver} does not; set the"
+                " same replication_clusters and replication_topology in both clusters"
+            )
+        if opening.HasField("values"):
+            if not self._replica.compares_values:
+                raise NotSupported(f"cannot compare values while {opening.receiver} is upgraded")
+            await ValueReceiver(self._replica, opening, self._values_changed).serve(link)
+            return
+        await self._replica.record_durably(Received((), ((opening.sender, 0),)))
+        await self.receiver.serve(opening.sender, link)
+
+    def close(self) -> None:
+        for pending in (self._starting, self._collecting):
+            if pending is not None:
+                pending.cancel()
+        for replicator in self._replicators.values():
+            replicator.stop()
+        self.receiver.close()
+
+    # --- events of the topic
+
+    def _entry_stored(self, entry: StoredEntry) -> None:
+        prefix, batch = parse_prefix(entry.body)
+        self._state.entry_stored(entry.ledger_id, prefix, entry.count, batch)
+        if self._state.held:
+            self.subscriptions.release_held(entry.first_ordinal, entry.end_ordinal)
+
+    def messages_stored(self) -> None:
+        if self._state.tracking:
+            self.receiver.wake()
+            for replicator in self._replicators.values():
+                replicator.messages_stored()
+
+    def _values_changed(self) -> None:
+        for replicator in self._replicators.values():
+            replicator.values.compare_again()
+
+    def marks_changed(self) -> None:
+        for replicator in self._replicators.values():
+            if replicator.sender is not None:
+                replicator.sender.marks_changed()
+
+    def subscribed(self, subscription: Subscription, *, requested: bool) -> None:
+        if requested or (self._topic.policies.replicate_subscriptions and self._replicators):
+            self.subscriptions.share(subscription)
+            self.acknowledged(subscription)
+
+    def acknowledged(self, subscription: Subscription) -> None:
+        if self._replicators and not self._collecting and subscription.name in self.subscriptions:
+            self._collecting = asyncio.get_running_loop().call_later(
+                self._replica.limits.acknowledgement_delay_s, self._send_acknowledgements
+            )
+
+    def _send_acknowledgements(self) -> None:
+        self._collecting = None
+        for replicator in self._replicators.values():
+            if replicator.sender is not None:
+                replicator.sender.subscriptions_changed()
+
+    # --- space
+
+    def floors(self) -> dict[str, int]:
+        """Return, for each peer, the first message offset that must be retained for that peer
+        (G3).
+        """
+        started = {route: one.cursor.confirmed.ordinal for route, one in self._replicators.items()}
+        return {route.peer: started.get(route, 0) for route in self.routes}
+
+    def finished_below(self, peer: str) -> int:
+        """Return the ordinal below which a peer has all messages and compacted values (Z4, G13)."""
+        ends = [self.floors().get(peer, self._replica.log.end_ordinal)]
+        for route, replicator in self._replicators.items():
+            if route.peer == peer and (below := replicator.values.sent_below) is not None:
+                ends.append(below)
+        return min(ends)
+
+    def unfinished_peers(self) -> list[str]:
+        """Return the peers that may lack messages or acknowledgements of this topic."""
+        return [
+            one.cluster
+            for one in self.peers()
+            if not one.connected or one.backlog_messages or one.pending_acknowledgements
+        ]
+
+    async def reason_to_keep(self) -> str:
+        """Return why a peer could send messages again if this topic were deleted, or ""."""
+        site = self._replica.site
+        others = {*self._state.complete_until_ms, *(route.peer for route in self.routes)}
+        for peer in sorted(others.intersection(site.peers.names)):
+            try:
+                if await site.dialer.may_send(peer, self._topic.name):
+                    return f"it still has messages in cluster {peer}"
+            except MagnetarError as error:
+                return f"cluster {peer} cannot be asked for its messages: {error}"
+        return ""
+
+    def truncating(self) -> None:
+        """Note that values are about to be deleted on purpose, so no peer sends them again."""
+        for compared in [*self._state.compared.values()]:
+            self._replica.record(replace(compared, start=TRUNCATED))
+
+    def give_up_below(self, ordinal: int) -> None:
+        for replicator in self._replicators.values():
+            replicator.give_up_below(ordinal)
+
+    async def maintain(self) -> None:
+        self.follow()
+        if self._state.tracking:
+            enable_verification(self._replica)
+            self._forget_origins(await self._replica.first_ordinal())
+            self.subscriptions.prune()
+            for replicator in list(self._replicators.values()):
+                await replicator.check_missed()
+
+    def _forget_origins(self, first_kept: int) -> None:
+        state, schedule = self._state, self._topic.schedule
+        needed = min(
+            [
+                first_kept,
+                *(
+                    floor
+                    for one in self._replicators.values()
+                    for floor in one.changes.confirmed_floors()
+                ),
+            ]
+        )
+        state.forget_oldest(state.log, state.log.runs_below(needed) - TRIMMED_RUNS)
+        # Until a peer has seen the map, it may have delayed messages that a restore took from here.
+        was_compared = self.receiver.links or not self._replica.is_listed
+        if (
+            was_compared
+            and not (schedule.count or schedule.in_flight)
+            and all(record >= self._replica.end.record for record in state.unsent_records_after)
+        ):
+            state.forget_oldest(state.schedule, len(state.schedule.runs))
+        limit = self._replica.limits.origin_runs
+        if len(state.schedule.runs) > limit and not self._warned:
+            self._warned = True
+            _log.warning(
+                "%s: limit of origin runs reached (%d; setting replication.origin_runs), so"
+                " cancellations and moves of its oldest delayed messages stay in this cluster",
+                self._topic.name,
+                limit,
+            )
+        for origins in (state.log, state.schedule):
+            state.forget_oldest(origins, len(origins.runs) - limit)
+        record = self._replica.log.managed.record
+        state.forget_offsets((one.ledger_id for one in record.ledgers), record.schedule_ledgers)
+
+    # --- statistics
+
+    def peers(self) -> tuple[ReplicationStats, ...]:
+        log = self._replica.log
+        return tuple(
+            self._replicators[route].stats()
+            if route in self._replicators
+            else ReplicationStats(
+                route.peer,
+                backlog_messages=log.end_ordinal,
+                backlog_bytes=log.managed.size_bytes,
+                waiting=self._problem,
+            )
+            for route in self.routes
+        )
+
+    def trace(self, message: int | SchedulePlace) -> tuple[PeerTrace, ...]:
+        """Return whether each peer has a message, given by its offset or its delayed id."""
+
+        def at(route: Route) -> PeerTrace:
+            if (replicator := self._replicators.get(route)) is None:
+                return PeerTrace(route.peer, "waiting", self._problem)
+            if isinstance(message, int):
+                return replicator.trace(message)
+            return replicator.trace_delayed(message)
+
+        return tuple(map(at, self.routes))
+
+    def origins(self) -> tuple[OriginStats, ...]:
+        times_ms = dict(self._state.complete_until_ms)
+        for route, replicator in self._replicators.items():
+            if replicator.removed_at_peer_ms and self._topic.is_draining:
+                times_ms[route.peer] = max(
+                    times_ms.get(route.peer, 0), replicator.removed_at_peer_ms
+                )
+        return tuple(OriginStats(*one) for one in sorted(times_ms.items()))

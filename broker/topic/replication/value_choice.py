@@ -1,0 +1,65 @@
+"""Decides what a cluster does with a value that a peer offers (G11, G12). It does no I/O."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from broker.topic.replication.value_table import Kind, Value
+
+
+class Choice(Enum):
+    SAME = auto()
+    """The clusters agree, or retention has deleted the value here."""
+    KEEP = auto()
+    """This cluster's value is newer."""
+    TAKE = auto()
+    DELETED = auto()
+    """This cluster had the value, and has removed the tombstone that deleted it."""
+    REFUSE = auto()
+    """This cluster had the value, and may have removed it on purpose."""
+
+
+class History(NamedTuple):
+    """What is known of the past of an offered value, and of this cluster's value for its key."""
+
+    had_offered: bool
+    """Whether this cluster once stored the offered message."""
+    peer_had_own: bool = False
+    """Whether the peer once stored the message that this cluster has for the key."""
+    was_kept: bool = False
+    """Whether this cluster certainly had the key, and compaction has kept all keys since."""
+    was_compared: bool = False
+    """Whether an earlier comparison would have brought the value, had it been missing."""
+    may_expire: bool = False
+    """Whether retention deletes compacted values here."""
+
+
+def choose(offered: Value, own: Value | None, history: History, *, is_resized: bool) -> Choice:
+    """Return the fate of an offered value. `own` is the latest message here with the same key."""
+    is_tombstone = offered.kind & Kind.TOMBSTONE
+    if own is not None:
+        if own.digest == offered.digest or (is_tombstone and own.kind & Kind.TOMBSTONE):
+            return Choice.SAME
+        return Choice.TAKE if _is_newer(offered, own, history) else Choice.KEEP
+    if is_tombstone:  # after a resize, it may delete a value in another partition
+        is_known = history.was_kept or history.was_compared
+        return Choice.TAKE if is_resized and not is_known else Choice.SAME
+    if history.was_kept:
+        return Choice.DELETED
+    if history.may_expire and (history.had_offered or history.was_compared):
+        return Choice.SAME
+    return Choice.REFUSE if history.was_compared else Choice.TAKE
+
+
+def _is_newer(offered: Value, own: Value, history: History) -> bool:
+    """Order two values of a key, so that both clusters come to the same result."""
+    if offered.origin == own.origin:
+        if offered.ledger_id and own.ledger_id and offered.ledger_id != own.ledger_id:
+            return offered.ledger_id > own.ledger_id
+        if offered.number != own.number:
+            return offered.number > own.number
+        return bool(offered.kind & Kind.TOMBSTONE)  # it takes the id of the value that it deletes
+    if history.had_offered != history.peer_had_own:  # only one cluster has seen both
+        return history.peer_had_own
+    return (offered.publish_time_ms, offered.origin) > (own.publish_time_ms, own.origin)

@@ -1,0 +1,11 @@
+"""Decides which of a topic's messages are kept, and deletes the others.
+
+- `holds`: lists who still needs the topic's messages.
+- `retention`: deletes consumed ledgers.
+- `backlog_quota`: limits the backlog.
+- `backlog_summary`: finds the size and age of each backlog.
+- `space_report`: explains why each ledger has not been deleted yet.
+- `expiry_timer`: moves messages to the dead-letter topic as soon as they expire.
+- `truncation`: deletes all messages of a topic.
+- `memory_keeper`: limits the memory of non-persistent topics.
+"""

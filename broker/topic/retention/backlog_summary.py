@@ -1,0 +1,130 @@
+"""Finds the size and age of each backlog, and sums up a topic that is being unloaded."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.retention.holds import (
+    COMPACTION,
+    FIRST_SUBSCRIPTION,
+    GROUP,
+    SUBSCRIPTION,
+    TRANSACTION,
+    Hold,
+    Holds,
+)
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.admin.topic_values import HoldStats
+from magnetar.errors import MagnetarError
+from metadata.unloaded_state import Backlog, UnloadedState
+
+READ_TIMEOUT_S: Final = 0.5
+"""How long to read from the log to find ages. The ages that are still missing stay unknown."""
+STORED_BYTES: Final = 64 << 10
+"""The approximate limit on the lists of backlogs in a topic's record."""
+BACKLOG_BYTES: Final = 48
+"""The approximate size of one item in those lists, without its name."""
+SHOWN_HOLDS: Final = 100
+"""The number of holds of each kind in a topic's statistics."""
+
+
+def group_backlogs_of(state: UnloadedState) -> dict[str, int]:
+    """Return the backlogs of an unloaded topic's consumer groups."""
+    return {one.name: one.backlog_messages for one in state.holds if one.kind == GROUP.code}
+
+
+class _Behind(NamedTuple):
+    hold: Hold
+    start: int
+    messages: int
+
+    @property
+    def key(self) -> tuple[str, str]:
+        return self.hold.kind.code, self.hold.name
+
+    def stats(self, oldest_ms: int) -> HoldStats:
+        return HoldStats(*self.key, self.messages, oldest_ms, self.hold.keeps)
+
+
+class BacklogSummary:
+    def __init__(self, log: TopicLog, holds: Holds, compactor: Compactor) -> None:
+        self._log = log
+        self._holds = holds
+        self._compactor = compactor
+        self._oldest: dict[tuple[str, str], tuple[int, int]] = {}
+        """The offset and append time of each backlog's oldest message, when it was last read."""
+
+    async def read_ages(self) -> None:
+        """Read the oldest message of each backlog whose start has moved, largest backlog first."""
+        times_ms = dict(self._oldest.values())
+        starts = {
+            one.key: one.start
+            for one in self._behind()
+            if one.hold.kind not in (FIRST_SUBSCRIPTION, COMPACTION)  # nobody waits for these
+        }
+        if not times_ms.keys() >= {*starts.values()}:
+            with suppress(MagnetarError, TimeoutError):
+                async with asyncio.timeout(READ_TIMEOUT_S):
+                    for start in starts.values():
+                        if start not in times_ms:
+                            times_ms[start] = await self._time_ms(start)
+        self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
+
+    async def _time_ms(self, ordinal: int) -> int:
+        entry = await self._log.next_stored(await self._log.before_ordinal(ordinal))
+        return 0 if entry is None else entry.append_time_ms
+
+    def oldest_ms(self, subscription: Subscription) -> int:
+        """Return when the backlog's oldest message was stored, as of the last `read_ages`, or 0."""
+        known = self._oldest.get((SUBSCRIPTION.code, subscription.name))
+        return known[1] if known and subscription.backlog_messages else 0
+
+    def stats(self) -> tuple[HoldStats, ...]:
+        """Return the transactions and the backlogs, largest first, with the last read ages."""
+        found, counts = [], dict[str, int]()
+        for one in self._behind():
+            counts[one.key[0]] = count = counts.get(one.key[0], 0) + 1
+            if count <= SHOWN_HOLDS:
+                found.append(one.stats(self._oldest.get(one.key, (0, 0))[1]))
+        return tuple(found)
+
+    def unloaded_state(self) -> UnloadedState:
+        """Return the topic's size and backlogs, without I/O."""
+        self._holds.refresh()
+        log, behind = self._log, self._behind()
+        backlogs, others, bytes_left = [], [], STORED_BYTES
+        for one in behind:
+            bytes_left -= len(one.hold.name.encode()) + BACKLOG_BYTES
+            if bytes_left < 0:
+                break
+            start, oldest_ms = self._oldest.get(one.key, (-1, 0))
+            if start != one.start:
+                oldest_ms = log.append_time_ms  # the backlog is at least this old
+            if one.hold.kind is SUBSCRIPTION:
+                backlogs.append(Backlog(one.hold.name, one.messages, oldest_ms))
+            else:
+                others.append(one.stats(oldest_ms))
+        counted = (one.start for one in behind if one.hold.keeps and one.hold.kind.is_backlog)
+        return UnloadedState(
+            log.managed.owner.epoch,
+            log.managed.size_bytes,
+            sum(one.keeps for one in self._holds.of_kind(SUBSCRIPTION)),
+            sum(one.messages for one in behind if one.hold.kind is SUBSCRIPTION),
+            log.index.bytes_from(min(counted, default=log.end_ordinal)),
+            tuple(backlogs),
+            tuple(others),
+            *self._compactor.ages.last_read(),
+        )
+
+    def _behind(self) -> list[_Behind]:
+        holds = self._holds
+        found = (
+            _Behind(one, holds.backlog_start(one), messages)
+            for one in holds
+            if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
+        )
+        return sorted(found, key=lambda one: -one.messages)

@@ -1,0 +1,231 @@
+"""Reports why each ledger of a topic has not been deleted.
+
+The rules are those of `retention`. A ledger with no reason to be kept is deleted by the next
+maintenance run.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from enum import Enum
+from itertools import zip_longest
+
+from broker.topic.retention import holds
+from broker.topic.retention.retention import retained_until_ms
+from broker.topic.topic import Topic
+from ledger.position import Position
+from magnetar.ids import EntryId, LedgerId
+from metadata.topics import LedgerInfo
+from tenants.policies import UNLIMITED
+
+SHOWN_HOLDS = 100
+"""The maximum number of holds listed per ledger. The slowest are listed first."""
+
+
+class LedgerUse(Enum):
+    """The purpose of a topic's ledger."""
+
+    MESSAGES = "messages"
+    STATE = "subscriptions, producers and the schedule's progress"
+    SCHEDULE = "delayed messages"
+    COMPACTED = "compacted messages"
+    DELETED = "removed from the topic, but not deleted yet"
+
+
+class Reason(Enum):
+    """A reason why a ledger still exists. The values are shown to operators."""
+
+    OPEN = "it is being written"
+    UNCONSUMED = "a subscription has not consumed it"
+    UNREPLICATED = "another cluster has not confirmed it"
+    UNCOMPACTED = "it has messages that are not compacted yet"
+    OPEN_TRANSACTION = "it has or follows a message of an open transaction"
+    NO_SUBSCRIPTION = "the topic has no subscription yet"
+    OLDER_LEDGER = "ledgers are deleted oldest first, and an older one is still kept"
+    RETENTION_TIME = "retention keeps it for some time"
+    RETENTION_FOR_EVER = "retention keeps it for ever"
+    CHECKPOINT = "the last durable checkpoint lies before its end"
+    IN_USE = "the topic needs it"
+    DUE = "nothing: the next maintenance run deletes it"
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """One reason why a ledger is kept.
+
+    If the reason is UNCONSUMED, `subscription` names the subscription, and `ordinal` is the number
+    of its first unconsumed message. If the reason is RETENTION_TIME, `until_ms` is the wall-clock
+    time at which retention ends.
+    """
+
+    reason: Reason
+    text: str
+    subscription: str = ""
+    ordinal: int = 0
+    until_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerSpace:
+    """The size of one ledger, and the reasons why it is kept.
+
+    `size_bytes` is the size of one copy, or 0 if unknown. `entries` is -1 if unknown.
+    """
+
+    ledger_id: LedgerId
+    use: LedgerUse
+    entries: int
+    size_bytes: int
+    first_ordinal: int
+    last_append_ms: int
+    held_by: tuple[Holder, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceReport:
+    """All ledgers of a topic. The message ledgers come first, oldest first."""
+
+    topic: str
+    ledgers: tuple[LedgerSpace, ...]
+
+    @property
+    def size_bytes(self) -> int:
+        """The total size of the ledgers, without counting replicas. Ledgers of unknown size count
+        as 0.
+        """
+        return sum(one.size_bytes for one in self.ledgers)
+
+
+async def space_report(topic: Topic) -> SpaceReport:
+    """Report why each of the topic's ledgers is kept.
+
+    Raises NotOwner if the topic is closing, or the error of a failed read.
+    """
+    topic.refuse_if_closing()
+    return SpaceReport(
+        topic.name,
+        (
+            *await _messages(topic),
+            *_state(topic),
+            *_schedule(topic),
+            *_compacted(topic),
+            *_deleted(topic),
+        ),
+    )
+
+
+async def _messages(topic: Topic) -> list[LedgerSpace]:
+    log = topic.log
+    found: list[LedgerSpace] = []
+    topic.holds.refresh()
+    keeping = sorted((one for one in topic.holds if one.keeps), key=lambda one: one.ordinal)
+    consumed = topic.holds.kept_from()
+    deletable = await topic.retention.deletable(consumed)
+    unretained = topic.retention.count_unretained(deletable, consumed)
+    kept = {info.ledger_id for info in deletable[unretained:]}
+    consumed_ids = {info.ledger_id for info in deletable}
+    ledgers = log.managed.record.ledgers
+    for info, following in zip_longest(ledgers, ledgers[1:]):
+        if info is None:
+            break
+        first = await log.first_ordinal_of(info.ledger_id)
+        end = None if following is None else await log.first_ordinal_of(following.ledger_id)
+        end = log.end_ordinal if end is None else end
+        holders = [_holder(one) for one in keeping[:SHOWN_HOLDS] if one.ordinal < end]
+        if not info.closed_ms:
+            holders.insert(0, Holder(Reason.OPEN, Reason.OPEN.value))
+        if not holders and info.ledger_id in kept:
+            holders.append(_retention(topic, info))
+        if not holders and info.ledger_id not in consumed_ids:
+            holders.append(Holder(Reason.OLDER_LEDGER, Reason.OLDER_LEDGER.value))
+        last = Position(info.ledger_id, EntryId(info.entries - 1))
+        if info.closed_ms and last > topic.state.checkpoint_position:
+            holders.append(Holder(Reason.CHECKPOINT, Reason.CHECKPOINT.value))
+        if not holders:
+            holders.append(Holder(Reason.DUE, Reason.DUE.value))
+        found.append(
+            LedgerSpace(
+                info.ledger_id,
+                LedgerUse.MESSAGES,
+                log.managed.entries_of(info),
+                log.managed.bytes_of(info),
+                0 if first is None else first,
+                info.last_append_ms,
+                tuple(holders),
+            )
+        )
+    return found
+
+
+def _holder(hold: holds.Hold) -> Holder:
+    reason = Reason[hold.kind.reason.upper()]
+    text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
+    return Holder(reason, text, hold.name if hold.kind is holds.SUBSCRIPTION else "", hold.ordinal)
+
+
+def _retention(topic: Topic, info: LedgerInfo) -> Holder:
+    policies = topic.policies
+    if policies.retention_ms == math.inf:
+        limit = policies.retention_bytes
+        text = (
+            "retention keeps it for ever"
+            if limit == UNLIMITED
+            else (f"retention keeps the newest {limit} bytes")
+        )
+        return Holder(Reason.RETENTION_FOR_EVER, text)
+    return Holder(
+        Reason.RETENTION_TIME,
+        f"retention keeps it for {policies.retention_minutes} minutes after its newest message",
+        until_ms=int(retained_until_ms(info, policies)),
+    )
+
+
+def _state(topic: Topic) -> list[LedgerSpace]:
+    ledgers = topic.log.managed.record.state_ledgers
+    in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    return [
+        LedgerSpace(
+            ledger_id,
+            LedgerUse.STATE,
+            -1,
+            topic.log.managed.state.size_bytes if ledger_id == ledgers[-1] else 0,
+            0,
+            0,
+            in_use,
+        )
+        for ledger_id in ledgers
+    ]
+
+
+def _schedule(topic: Topic) -> list[LedgerSpace]:
+    record, in_use = topic.log.managed.record, (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    plain = [
+        LedgerSpace(ledger_id, LedgerUse.SCHEDULE, -1, 0, 0, 0, in_use)
+        for ledger_id in record.schedule_ledgers
+    ]
+    runs = [
+        LedgerSpace(run.ledger_id, LedgerUse.SCHEDULE, run.entries, run.size_bytes, 0, 0, in_use)
+        for run in record.schedule_runs
+    ]
+    return plain + runs
+
+
+def _compacted(topic: Topic) -> list[LedgerSpace]:
+    state, in_use = (
+        topic.log.managed.record.compaction,
+        (Holder(Reason.IN_USE, Reason.IN_USE.value),),
+    )
+    sizes = {state.run.ledger_id: (state.run.blocks, state.run.size_bytes)} if state.run else {}
+    return [
+        LedgerSpace(one, LedgerUse.COMPACTED, *sizes.get(one, (-1, 0)), 0, 0, in_use)
+        for one in state.ledgers
+    ]
+
+
+def _deleted(topic: Topic) -> list[LedgerSpace]:
+    due = (Holder(Reason.DUE, Reason.DUE.value),)
+    return [
+        LedgerSpace(ledger_id, LedgerUse.DELETED, -1, 0, 0, 0, due)
+        for ledger_id in topic.log.managed.doomed_ledgers
+    ]

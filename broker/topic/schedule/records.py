@@ -1,0 +1,178 @@
+"""The format of a schedule's ledgers: one versioned record per entry.
+
+All numbers are little-endian::
+
+    u32 crc32c      of the rest of the record
+    u8  version 1, or 2 for a copy from another cluster; u8 kind, u16 bytes of the origin's name
+    u64 owner epoch, i64 append time in ms
+    i64 sequence number of the first message, i64 minimum due time in ms (`floor_ms`)
+    version 2: u64 ledger, i64 entry, i64 number at the origin, then the origin's name
+    kind 1: a batch, as its producer sent it
+    kind 2: u32 count, then the targets to cancel
+    kind 3: the target to reschedule, then a batch with that message and its new time
+
+A message is due at its requested time, but never before the minimum due time, which is how far
+delivery had got when the record was made. Messages get sequence numbers in the order of the
+records. A cancellation uses no number. A target is a message's sort key (i64 due time, i64 sequence
+number) followed by its id (u64 ledger, i64 entry, u32 index).
+"""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from crc32c import crc32c
+
+from broker.topic.state.replication_state import Copied
+from magnetar.entry import Origin, ScheduleMark, SchedulePlace
+from magnetar.errors import CorruptRecord
+from magnetar.runtime.network import Buffer
+
+_FIXED: Final = struct.Struct("<IBBHQqqq")
+_TARGET: Final = struct.Struct("<qqQqI")
+_COUNT: Final = struct.Struct("<I")
+_COPIED: Final = struct.Struct("<Qqq")
+_VERSION: Final = 1
+_COPY_VERSION: Final = 2
+TARGETS_PER_RECORD: Final = 4_096
+"""Maximum number of messages that one record cancels, so that the record fits into one entry."""
+
+
+class _Kind(IntEnum):
+    BATCH = 1
+    CANCELLED = 2
+    MOVED = 3
+
+
+class Target(NamedTuple):
+    """The sort key and id of a pending message that is to be cancelled or rescheduled."""
+
+    mark: ScheduleMark
+    place: SchedulePlace
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """The header of every record."""
+
+    owner_epoch: int
+    append_time_ms: int
+    first_sequence: int
+    floor_ms: int
+    copied: Copied | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class BatchScheduled:
+    """A record with a producer's batch, all of whose messages are delayed."""
+
+    header: Header
+    batch: Buffer
+
+
+@dataclass(frozen=True, slots=True)
+class Cancelled:
+    """A record that cancels pending messages."""
+
+    header: Header
+    targets: tuple[Target, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """A record that reschedules a message. `batch` has only that message, with its new time."""
+
+    header: Header
+    target: Target
+    batch: Buffer
+
+
+ScheduleRecord = BatchScheduled | Cancelled | Moved
+
+
+def encode_schedule_record(record: ScheduleRecord) -> bytes:
+    match record:
+        case BatchScheduled():
+            return _with_checksum(_Kind.BATCH, record.header, record.batch)
+        case Cancelled():
+            targets = b"".join(map(_pack_target, record.targets))
+            return _with_checksum(
+                _Kind.CANCELLED, record.header, _COUNT.pack(len(record.targets)), targets
+            )
+        case Moved():
+            return _with_checksum(
+                _Kind.MOVED, record.header, _pack_target(record.target), record.batch
+            )
+
+
+def _with_checksum(kind: _Kind, header: Header, *parts: Buffer) -> bytes:
+    version, name = _VERSION, b""
+    if header.copied is not None:
+        origin, number = header.copied
+        version, name = _COPY_VERSION, origin.cluster_id.encode()
+        parts = (_COPIED.pack(origin.ledger_id, origin.entry_id, number), name, *parts)
+    fixed = _FIXED.pack(
+        0,
+        version,
+        kind,
+        len(name),
+        header.owner_epoch,
+        header.append_time_ms,
+        header.first_sequence,
+        header.floor_ms,
+    )
+    body = b"".join((fixed[4:], *parts))
+    return crc32c(body).to_bytes(4, "little") + body
+
+
+def _pack_target(target: Target) -> bytes:
+    return _TARGET.pack(*target.mark, *target.place)
+
+
+def decode_schedule_record(data: Buffer) -> ScheduleRecord:
+    """Decode a record without copying its batch.
+
+    Raises CorruptRecord for unknown or damaged data.
+    """
+    view = memoryview(data)
+    if len(view) < _FIXED.size:
+        raise CorruptRecord(f"truncated schedule record: only {len(view)} bytes")
+    crc, version, kind, name_bytes, epoch, time_ms, sequence, floor_ms = _FIXED.unpack_from(view)
+    if version not in (_VERSION, _COPY_VERSION) or kind not in _Kind.__members__.values():
+        raise CorruptRecord(f"unknown schedule record: version {version}, kind {kind}")
+    if crc32c(view[4:]) != crc:
+        raise CorruptRecord("checksum mismatch in a schedule record")
+    rest, copied = view[_FIXED.size :], None
+    try:
+        if version == _COPY_VERSION:
+            ledger_id, entry_id, number = _COPIED.unpack_from(rest)
+            end = _COPIED.size + name_bytes
+            origin = Origin(str(rest[_COPIED.size : end], "utf-8"), ledger_id, entry_id)
+            rest, copied = rest[end:], Copied(origin, number)
+        header = Header(epoch, time_ms, sequence, floor_ms, copied)
+        match _Kind(kind):
+            case _Kind.BATCH:
+                return BatchScheduled(header, rest)
+            case _Kind.CANCELLED:
+                (count,) = _COUNT.unpack_from(rest)
+                return Cancelled(header, _targets(rest[_COUNT.size :], count))
+            case _Kind.MOVED:
+                (target,) = _targets(rest[: _TARGET.size], 1)
+                return Moved(header, target, rest[_TARGET.size :])
+    except (struct.error, UnicodeDecodeError) as error:
+        raise CorruptRecord(f"cannot decode a schedule record: {error}") from error
+
+
+def _targets(view: memoryview, count: int) -> tuple[Target, ...]:
+    if len(view) != count * _TARGET.size:
+        raise CorruptRecord(
+            f"invalid schedule record: the list of {count} messages to cancel or reschedule has"
+            f" the wrong size ({len(view)} bytes)"
+        )
+    return tuple(
+        Target(ScheduleMark(due_ms, sequence), SchedulePlace(ledger_id, entry_id, index))
+        for due_ms, sequence, ledger_id, entry_id, index in _TARGET.iter_unpack(view)
+    )

@@ -1,0 +1,417 @@
+"""Recognises batches that were already stored.
+
+A *source* is the state of one producer name. A producer's batches arrive in order, so a batch is
+new if its sequence ids are above the last id seen. The producer's latest batches are also
+remembered with their positions. A resent batch therefore gets its original message id, and can be
+told apart from a batch that only partly repeats stored messages.
+
+A topic has one `Deduplication` for its log and one for its schedule of delayed messages, because
+the log and the schedule are written independently. The log's `Deduplication` also tracks producer
+epochs and idle times.
+
+Changes are written to the state ledger (`take_changes`). A new owner reads them back and replays
+the log's tail (`replay`) before anything is published.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+
+from broker.topic.state.state_records import SourceProgress, StoredBatch
+from ledger.position import Position
+from magnetar.entry import EntryHeader
+from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
+
+CERTAIN_BATCHES = 1_024
+"""The number of remembered batches from which a producer's restored history may be incomplete.
+
+A broker remembers only each producer's latest batches. If recovery finds at least this many, it
+assumes that older ones were forgotten.
+"""
+AUTOMATIC_PREFIX = "~"
+"""The prefix reserved for producer names that brokers generate."""
+
+
+class BatchInFlight:
+    """A batch that is being written.
+
+    Once the batch is stored, the callbacks in `waiting` are called with its position.
+    """
+
+    __slots__ = ("count", "first", "last", "transaction_id", "waiting")
+
+    def __init__(self, first: int, last: int, count: int = 0) -> None:
+        self.count = count
+        self.first = first
+        self.last = last
+        self.transaction_id = 0
+        self.waiting: list[Callable[[Position], None]] = []
+
+
+class Source:
+    """The deduplication state of one producer name."""
+
+    __slots__ = (
+        "automatic",
+        "changed",
+        "confirmed",
+        "epoch",
+        "history_truncated",
+        "idle_since_ms",
+        "in_flight",
+        "last_pushed",
+        "last_stored",
+        "name",
+        "partitions",
+    )
+
+    def __init__(self, name: str, automatic: bool) -> None:
+        self.name = name
+        self.automatic = automatic
+        self.epoch = 0
+        self.last_pushed = -1
+        self.last_stored = -1
+        self.in_flight: deque[BatchInFlight] = deque()
+        self.confirmed: deque[StoredBatch] = deque()
+        self.changed: list[StoredBatch] = []
+        self.idle_since_ms = 0
+        self.history_truncated = False
+        """Whether older batches were forgotten, so that `confirmed` lists only the latest
+        batches.
+        """
+        self.partitions = 0
+        """The number of partitions that the topic had when this producer name was first used.
+
+        It is 0 if the producer did not report the number.
+        """
+
+    def check(
+        self, first: int, last: int, ids: Iterable[int] | None = None
+    ) -> BatchInFlight | StoredBatch | None:
+        """Return the earlier batch that this batch duplicates, or None if this batch is new.
+
+        `first` and `last` are the batch's first and last sequence ids. If the ids have gaps, also
+        pass all of them as `ids`. The result's entry id is -1 if the earlier batch's position is no
+        longer known.
+
+        Raises SequenceOverlap if only the first part of the batch is a duplicate. Raises
+        InvalidArgument if one of its ids was never stored although higher ids were.
+        """
+        pushed = self.last_pushed
+        if first > pushed:
+            return None
+        if last > pushed:
+            self._expect_all(range(first, pushed + 1) if ids is None else ids)
+            raise SequenceOverlap(pushed)
+        for pending in self.in_flight:
+            if pending.first <= first and last <= pending.last:
+                return pending
+        for stored in reversed(self.confirmed):
+            if stored.first_sequence_id <= first and last <= stored.last_sequence_id:
+                return stored
+        self._expect_all(range(first, last + 1) if ids is None else ids)
+        numbered = [pending for pending in self.in_flight if pending.last >= 0]
+        if numbered and last >= numbered[0].first:
+            # Batched differently than before, and partly in flight: the receipt must wait until the
+            # last part is stored.
+            return next(pending for pending in numbered if last <= pending.last)
+        return StoredBatch(first, last, 0, -1)
+
+    def has(self, sequence_id: int, transaction_id: int, *, if_forgotten: bool) -> bool:
+        """Return whether a stored or pending batch of this transaction, or of none, covers this id.
+
+        For an id that is older than the remembered batches, return `if_forgotten`, unless the
+        producer uses transactions.
+        """
+        for pending in self.in_flight:
+            if pending.first <= sequence_id <= pending.last:
+                return pending.transaction_id == transaction_id
+        if self.history_truncated and sequence_id < self.confirmed[0].first_sequence_id:
+            return if_forgotten and not (
+                transaction_id or any(one.transaction_id for one in self.confirmed)
+            )
+        found = self.overlapping(sequence_id, sequence_id)
+        return any(one.transaction_id == transaction_id for one in found)
+
+    def _expect_all(self, ids: Iterable[int]) -> None:
+        """Raise InvalidArgument if one of these sequence ids was never stored although higher ids
+        were.
+
+        Ids that are older than the producer's remembered batches may be impossible to check, and
+        are then accepted.
+        """
+        ranges = sorted(
+            [
+                *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
+                *((one.first, one.last) for one in self.in_flight if one.last >= 0),
+            ]
+        )
+        at = 0
+        for number in ids:
+            if number > self.last_pushed or not ranges:
+                return
+            if number < ranges[0][0] and self.history_truncated:
+                continue
+            while at < len(ranges) and ranges[at][1] < number:
+                at += 1
+            if at == len(ranges) or number < ranges[at][0]:
+                raise InvalidArgument(
+                    f"cannot store sequence id {number} of producer {self.name!r}: that id was"
+                    " rejected earlier, and higher ids have been stored since; resend the message"
+                    " with a new sequence id"
+                )
+
+    def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
+        """Record that a new batch is being written."""
+        self.last_pushed = last
+        pending = BatchInFlight(first, last, count)
+        self.in_flight.append(pending)
+        return pending
+
+    def push_batch(self, header: EntryHeader) -> BatchInFlight:
+        """Record that this batch is being written, with its sequence ids if they count."""
+        if header.deduplicated:
+            return self.push(header.first_sequence_id, header.last_sequence_id, header.count)
+        self.in_flight.append(pending := BatchInFlight(-1, -1))
+        return pending
+
+    def overlapping(self, first: int, last: int) -> list[StoredBatch]:
+        """Return the remembered batches with sequence ids between `first` and `last`, oldest
+        first.
+        """
+        found = []
+        for stored in reversed(self.confirmed):
+            if stored.last_sequence_id < first:
+                break
+            if stored.first_sequence_id <= last:
+                found.append(stored)
+        return found[::-1]
+
+    def store(
+        self,
+        first: int,
+        last: int,
+        ledger_id: int,
+        entry_id: int,
+        keep: int,
+        count: int = 0,
+        transaction_id: int = 0,
+    ) -> None:
+        """Remember the position of a batch that was stored or replayed."""
+        # No later producer can take a generated name and batch its messages differently.
+        count = 0 if self.automatic else count
+        batch = StoredBatch(first, last, ledger_id, entry_id, count, transaction_id)
+        self.confirmed.append(batch)
+        self.changed.append(batch)
+        self.last_stored = last
+        if len(self.confirmed) > keep:
+            self.confirmed.popleft()
+            self.history_truncated = True
+        if len(self.changed) > keep:
+            del self.changed[0]
+
+
+class Deduplication:
+    """The deduplication state of all producer names, for either a topic's log or its schedule."""
+
+    def __init__(self, remembered_batches: int, automatic_sources: int) -> None:
+        self._keep = remembered_batches
+        self._automatic_limit = automatic_sources
+        self._sources: dict[str, Source] = {}
+        self._dirty: dict[str, Source] = {}
+        self.forgotten_total = 0
+
+    def __len__(self) -> int:
+        return len(self._sources)
+
+    def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
+        """Register a producer, and return the state of its name, including the epoch to use.
+
+        An `epoch` of 0 means a new producer, which takes the name over. Any other value means a
+        reconnect. Raises ProducerFenced if a newer producer has the name, and InvalidArgument if
+        the name is reserved.
+
+        A new epoch is at least `now_ms`, so that epochs are not reused after the topic is
+        re-created or restored. With a reused name and epoch, a new producer's messages would be
+        mistaken for duplicates.
+        """
+        self.check(name, epoch, new_name=new_name)
+        source = self._sources.get(name)
+        if source is None:
+            source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+        source.epoch = epoch or max(source.epoch + 1, now_ms)
+        source.idle_since_ms = 0
+        self._dirty[name] = source
+        return source
+
+    def check(self, name: str, epoch: int, *, new_name: bool) -> None:
+        """Raise the error with which `open` would refuse this producer."""
+        if name.startswith(AUTOMATIC_PREFIX) and epoch == 0 and not new_name:
+            raise InvalidArgument(
+                f"invalid producer name {name!r}: names beginning with {AUTOMATIC_PREFIX!r} are"
+                " reserved for names that brokers generate"
+            )
+        if (source := self._sources.get(name)) is not None and 0 < epoch < source.epoch:
+            raise ProducerFenced(f"producer fenced: a newer producer took over the name {name!r}")
+
+    def get(self, name: str) -> Source | None:
+        return self._sources.get(name)
+
+    def counterpart(self, of: Source) -> Source:
+        """Return this object's state for a producer name, creating the state if needed.
+
+        A topic has one `Deduplication` for its log and one for its schedule. The argument `of` is
+        the same producer's state in the other `Deduplication`.
+        """
+        source = self._sources.get(of.name)
+        if source is None:
+            source = self._sources[of.name] = Source(of.name, of.automatic)
+        return source
+
+    def add_names(self, names: Iterable[str]) -> None:
+        """Create empty deduplication state for each of these producer names that is unknown.
+
+        Call this on the log's `Deduplication` with the producer names from the schedule. Only the
+        log's `Deduplication` tracks idle times, so a name missing from it would never expire.
+        """
+        for name in names:
+            if name not in self._sources:
+                self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+
+    @property
+    def names(self) -> list[str]:
+        return [*self._sources]
+
+    def closed(self, source: Source, now_ms: int) -> None:
+        """Record that a producer disconnected, and start the idle time of its name.
+
+        Only broker-generated names expire after being idle.
+        """
+        if self._sources.get(source.name) is source:
+            source.idle_since_ms = max(now_ms, 1)
+            self._dirty[source.name] = source
+
+    def stored(self, source: Source, batch: BatchInFlight, ledger_id: int, entry_id: int) -> None:
+        """Record that a producer's oldest batch in flight is now stored."""
+        assert source.in_flight.popleft() is batch, "batches were stored out of order"
+        if batch.last >= 0:
+            source.store(
+                batch.first,
+                batch.last,
+                ledger_id,
+                entry_id,
+                self._keep,
+                batch.count,
+                batch.transaction_id,
+            )
+            self._dirty[source.name] = source
+
+    def replay(
+        self,
+        name: str,
+        first: int,
+        last: int,
+        ledger_id: int,
+        entry_id: int,
+        count: int = 0,
+        transaction_id: int = 0,
+    ) -> None:
+        """Apply an entry that recovery read from the log, unless its batch is already known."""
+        source = self._sources.get(name)
+        if source is None:
+            source = self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+        if last > source.last_stored:
+            source.store(first, last, ledger_id, entry_id, self._keep, count, transaction_id)
+            source.last_pushed = last
+            self._dirty[name] = source
+
+    def restore(self, progress: SourceProgress) -> None:
+        """Restore one producer name's deduplication state from a record of the state ledger."""
+        source = self._sources.get(progress.name)
+        if source is None:
+            source = self._sources[progress.name] = Source(progress.name, progress.automatic)
+        source.epoch = max(source.epoch, progress.epoch)
+        source.idle_since_ms = progress.idle_since_ms
+        source.partitions = progress.partitions or source.partitions
+        for batch in progress.batches:
+            if batch.last_sequence_id > source.last_stored:
+                source.confirmed.append(batch)
+                source.last_stored = batch.last_sequence_id
+        while len(source.confirmed) > self._keep:
+            source.confirmed.popleft()
+        if len(source.confirmed) >= min(self._keep, CERTAIN_BATCHES):
+            source.history_truncated = True
+        source.last_stored = max(source.last_stored, progress.last_sequence_id)
+        source.last_pushed = source.last_stored
+        source.changed.clear()
+
+    def mark_all_idle(self, now_ms: int) -> None:
+        """Start the idle time of all broker-generated producer names, so that unused names expire.
+
+        Call this after loading the topic, when no producer is connected yet.
+        """
+        for source in self._sources.values():
+            if source.automatic and not source.idle_since_ms:
+                self.closed(source, now_ms)
+
+    def restart(self, name: str) -> None:
+        """Forget the sequence ids of a producer name, but not its epoch."""
+        if (source := self._sources.get(name)) is not None:
+            source.last_pushed = source.last_stored = -1
+            source.confirmed.clear()
+            source.changed.clear()
+            source.history_truncated = False
+            self._dirty[name] = source
+
+    def forget(self, names: Iterable[str]) -> None:
+        for name in names:
+            self._sources.pop(name, None)
+            self._dirty.pop(name, None)
+
+    def expire(self, now_ms: int, idle_ms: int) -> tuple[str, ...]:
+        """Forget and return the broker-generated producer names that were idle for at least
+        `idle_ms`.
+
+        If the number of generated names still exceeds its limit, more idle names are forgotten,
+        starting with the longest idle.
+        """
+        idle = sorted(
+            (source.idle_since_ms, source.name)
+            for source in self._sources.values()
+            if source.automatic and source.idle_since_ms and not source.in_flight
+        )
+        automatic = sum(1 for source in self._sources.values() if source.automatic)
+        too_many = max(0, automatic - self._automatic_limit)
+        names = tuple(
+            name
+            for rank, (since, name) in enumerate(idle)
+            if rank < too_many or now_ms - since >= idle_ms
+        )
+        self.forget(names)
+        self.forgotten_total += len(names)
+        return names
+
+    def take_changes(self) -> list[SourceProgress]:
+        """Return the producer states that changed since the last call, with their new batches."""
+        changes = [self._progress(source, source.changed) for source in self._dirty.values()]
+        for source in self._dirty.values():
+            source.changed = []
+        self._dirty.clear()
+        return changes
+
+    def snapshot(self) -> list[SourceProgress]:
+        """Return the state of all producer names, with all their remembered batches."""
+        return [self._progress(source, source.confirmed) for source in self._sources.values()]
+
+    @staticmethod
+    def _progress(source: Source, batches: Iterable[StoredBatch]) -> SourceProgress:
+        return SourceProgress(
+            source.name,
+            source.automatic,
+            source.epoch,
+            source.last_stored,
+            source.idle_since_ms,
+            tuple(batches),
+            source.partitions,
+        )

@@ -1,0 +1,103 @@
+"""What a topic stores for the clients that read it by offset."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import Final
+
+from broker.features.groups.api import NO_OFFSET
+from broker.topic.state.offset_records import (
+    GroupPositioned,
+    PartitionRecord,
+    StartMoved,
+    TimeMarked,
+)
+from magnetar.entry import FORMAT_VERSION, parse_header
+from magnetar.entry.foreign import kafka_part
+from magnetar.entry.layout import VERSION_AT
+from magnetar.runtime.network import Buffer
+from metadata.gaps import NO_GAPS
+
+MAX_MARKS: Final = 1_024
+
+
+class OffsetState:
+    """The start offset, the positions of consumer groups, and an index of timestamps.
+
+    Kafka's producers choose timestamps, which are therefore in no order. Once a topic has one of
+    their batches, each checkpoint marks the highest timestamp so far. Other batches count with
+    their append time.
+    """
+
+    __slots__ = ("_marks", "_spacing", "gaps", "groups", "is_indexed", "latest_ms", "start")
+
+    def __init__(self) -> None:
+        self.start = 0
+        self.groups: dict[str, GroupPositioned] = {}
+        self.is_indexed = False
+        self.latest_ms = 0
+        self._marks: list[TimeMarked] = []
+        self.gaps = NO_GAPS
+        self._spacing = 1
+        """The smallest number of messages between two marks, except for the last."""
+
+    def appended(self, batch: Buffer, append_time_ms: int) -> None:
+        time_ms = append_time_ms
+        if batch[VERSION_AT] != FORMAT_VERSION:
+            header = parse_header(batch)
+            if kafka_part(batch, header) is not None:
+                self.is_indexed, time_ms = True, header.publish_time_ms
+        if time_ms > self.latest_ms:
+            self.latest_ms = time_ms
+
+    def checkpoint_restored(self, append_time_ms: int) -> None:
+        if not self.is_indexed:
+            self.latest_ms = append_time_ms
+
+    def mark(self, end_ordinal: int) -> TimeMarked | None:
+        """Add a mark at the end of the log and return it, unless it is not needed."""
+        if not self.is_indexed or (self._marks and self._marks[-1].ordinal == end_ordinal):
+            return None
+        self._add(mark := TimeMarked(end_ordinal, self.latest_ms))
+        return mark
+
+    def search_from(self, time_ms: int) -> int:
+        """Return an ordinal below which all timestamps are earlier than `time_ms`."""
+        at = bisect_left(self._marks, time_ms, key=lambda mark: mark.time_ms)
+        return self._marks[at - 1].ordinal if at else 0
+
+    def forget_marks(self, first_ordinal: int) -> None:
+        """Forget the marks of deleted messages, except the last."""
+        at = bisect_left(self._marks, first_ordinal, key=lambda mark: mark.ordinal)
+        del self._marks[: max(at - 1, 0)]
+
+    def _add(self, mark: TimeMarked) -> None:
+        marks, count = self._marks, self.gaps.count
+        if len(marks) > 1 and count(marks[-2].ordinal, marks[-1].ordinal) < self._spacing:
+            marks.pop()
+        marks.append(mark)
+        if len(marks) > MAX_MARKS:
+            self._spacing = 1 + 2 * count(marks[0].ordinal, mark.ordinal) // MAX_MARKS
+            self._marks = []
+            for one in marks:
+                self._add(one)
+
+    def apply(self, record: PartitionRecord) -> None:
+        match record:
+            case StartMoved():
+                self.start = max(self.start, record.ordinal)
+            case TimeMarked():
+                self.is_indexed, self.latest_ms = True, max(self.latest_ms, record.time_ms)
+                self._add(record)
+            case GroupPositioned():
+                self.groups[record.group] = record
+                if record.offset == NO_OFFSET:
+                    del self.groups[record.group]
+
+    def snapshot(self, end_ordinal: int) -> Iterator[PartitionRecord]:
+        self.mark(end_ordinal)
+        if self.start:
+            yield StartMoved(self.start)
+        yield from self._marks
+        yield from self.groups.values()

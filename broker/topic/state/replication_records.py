@@ -1,0 +1,434 @@
+"""The state records of replication. They are written only if all brokers can read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.record_fields import Reader, Writer
+from ledger.position import BEFORE_FIRST, Position
+from magnetar.ids import EntryId, LedgerId
+
+
+@dataclass(frozen=True, slots=True)
+class RunsAdded:
+    """A record that adds ranges to the map from local message numbers to cross-cluster ids.
+
+    `scheduled` selects the map for delayed messages instead of the one for the log.
+    """
+
+    scheduled: bool
+    runs: tuple[Run, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """A record of how far messages from other clusters have arrived.
+
+    `watermarks` has the id after the last message received from each remote topic, separately for
+    its log and its delayed messages. `complete_until_ms` gives, for each cluster, the time up to
+    which all its messages have arrived.
+    """
+
+    watermarks: tuple[tuple[OriginLedger, int], ...]
+    complete_until_ms: tuple[tuple[str, int], ...]
+
+
+class Progress(NamedTuple):
+    """A position in a topic's log and schedule.
+
+    It consists of the log's next message offset, the position of the schedule's last record, and
+    the sequence number of the next delayed message.
+    """
+
+    ordinal: int = 0
+    record: Position = BEFORE_FIRST
+    sequence: int = 0
+
+    def furthest(self, other: Progress) -> Progress:
+        return Progress(
+            max(self.ordinal, other.ordinal),
+            max(self.record, other.record),
+            max(self.sequence, other.sequence),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCheck:
+    """The state for finding and resending the messages that a peer's copy of a topic lacks (G9)."""
+
+    start: int = 0
+    """The offset of the first message that the peer is meant to have."""
+    ended_ms: int = 0
+    """The creation time of the last copy of this topic that the peer deleted on purpose.
+
+    Messages first published to that copy or an older one are not sent back to the peer.
+    """
+    sent: tuple[tuple[OriginLedger, int], ...] = ()
+    """For each origin, the id after the last message that the peer has confirmed."""
+    counted_below: int = 0
+    """The offset up to which messages were already counted as permanently missing at the peer.
+
+    A message is permanently missing if the peer lost it and this cluster no longer stores it. The
+    offset keeps such messages from being counted twice.
+    """
+    refill_below: int = 0
+    origins: tuple[str, ...] = ()
+    """The origin topics whose messages this cluster resends to the peer as an exception.
+
+    Normally the peer would get these messages from another cluster, or would have published them
+    itself.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class PeerCursor:
+    """The replication progress that a peer cluster has confirmed.
+
+    When the peer is removed from the `replication_clusters` policy, the cursor is kept with
+    `active` set to false.
+    """
+
+    cluster: str
+    confirmed: Progress
+    active: bool = True
+    topic_created_ms: int = 0
+    """The creation time of the peer's copy of the topic, or 0 before the first connection.
+
+    A different time on a later connection shows that the peer's topic was re-created.
+    """
+    dropped_messages: int = 0
+    missed: tuple[tuple[int, int], ...] = ()
+    """The delayed messages that the peer lacks, as ranges of `schedule_key` values.
+
+    Either the peer lost these messages, or they were scheduled before replication to the peer
+    began.
+    """
+    check: PeerCheck | None = None
+    """The state for detecting messages that the peer lost.
+
+    It is None until both clusters support this detection.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionShared:
+    """A record that marks a subscription as replicated."""
+
+    name: str
+    generation: int = 0
+    """A number that increases with each seek or deletion of the subscription.
+
+    Clusters send it along with their acknowledgements. A lower value shows that an acknowledgement
+    was made before the latest seek or deletion, and so must not undo it.
+    """
+    start: int = 0
+    """The message offset at which the subscription began.
+
+    Earlier messages were skipped, not consumed.
+    """
+    adopted: bool = False
+    """Whether the subscription was created by replication rather than by a local client."""
+    deleted: bool = False
+    skipped: tuple[tuple[OriginLedger, int], ...] = ()
+    """The position at which the peer's subscription began, as one message id for each origin topic.
+
+    The local subscription skips the earlier messages too. This is set only if the local
+    subscription was created by replication.
+    """
+    seek_scope: tuple[tuple[OriginLedger, int], ...] = ()
+    """The limit of the latest seek: it affects only the messages before these ids.
+
+    There is one id for each origin topic. It marks how far the seeking cluster had received that
+    topic's messages. If the tuple is empty, the seek affects all messages.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class AcknowledgementsHeld:
+    """A record of a peer's acknowledgements for messages that have not arrived here yet.
+
+    `chunks` has the format of `Cursor.chunks`.
+    """
+
+    name: str
+    ledger: OriginLedger
+    chunks: tuple[tuple[int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class BacklogDropped:
+    """A record that this cluster discarded a subscription's backlog before a message offset.
+
+    Peers are not told that the discarded messages are acknowledged, so they still deliver them.
+    """
+
+    name: str
+    below: int
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerOffset:
+    """A record of a number that is added to local ledger ids in cross-cluster message ids (G8).
+
+    Adding the number keeps message ids unique if a restore causes ledger ids to be reused. The
+    number applies to log ledgers from `first_log_ledger` on, and to schedule ledgers from
+    `first_schedule_ledger` on.
+    """
+
+    first_log_ledger: int
+    first_schedule_ledger: int
+    offset: int
+
+
+@dataclass(frozen=True, slots=True)
+class OriginsForgotten:
+    """A record that the topic once had all messages before these ids. There is one id for each
+    origin.
+
+    The record lets duplicates be recognised after the ids of the individual messages were dropped
+    from memory.
+    """
+
+    watermarks: tuple[tuple[OriginLedger, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RunsLost:
+    """A record that the messages numbered `first` to `end - 1` were lost with their ledgers.
+
+    Their cross-cluster ids are forgotten, so that peers can send them again.
+    """
+
+    scheduled: bool
+    first: int
+    end: int
+
+
+TRUNCATED: Final = 1 << 63
+
+
+@dataclass(frozen=True, slots=True)
+class ValuesCompared:
+    """A record that this topic once had the key of each value that a peer has below an ordinal.
+
+    `origin` names the peer's topic, and `below` is an ordinal there. `peer_start` and `start` are
+    the ordinals from which the two topics kept all values. A truncation changes them, and one of
+    this topic sets `start` to `TRUNCATED`.
+    """
+
+    origin: str
+    peer_start: int
+    start: int
+    below: int
+
+
+ReplicationRecord = (
+    RunsAdded
+    | Received
+    | PeerCursor
+    | SubscriptionShared
+    | AcknowledgementsHeld
+    | BacklogDropped
+    | LedgerOffset
+    | OriginsForgotten
+    | RunsLost
+    | ValuesCompared
+)
+
+
+class _Kind(IntEnum):
+    RUNS_ADDED = 48
+    RECEIVED = 49
+    PEER_CURSOR = 50
+    SUBSCRIPTION_SHARED = 51
+    ACKNOWLEDGEMENTS_HELD = 52
+    BACKLOG_DROPPED = 53
+    LEDGER_OFFSET = 54
+    ORIGINS_FORGOTTEN = 55
+    RUNS_LOST = 56
+    CHECKED_PEER_CURSOR = 57
+    SHARED_WITH_SCOPE = 58
+    VALUES_COMPARED = 60
+
+
+def write_replication(record: ReplicationRecord) -> Writer:
+    """Encode a replication record.
+
+    The integer ids of delayed messages are too large for `Writer.number`, so they are written with
+    `Writer.bitmap`.
+    """
+    match record:
+        case RunsAdded():
+            out = Writer(_Kind.RUNS_ADDED)
+            _write_numbers(out, record.scheduled, len(record.runs))
+            for run in record.runs:
+                out.bitmap(run.first)
+                out.number(run.length)
+                _write_ledger(out, run.ledger)
+                out.number(run.number)
+        case Received():
+            out = Writer(_Kind.RECEIVED)
+            _write_ids(out, record.watermarks)
+            out.number(len(record.complete_until_ms))
+            for cluster, time_ms in record.complete_until_ms:
+                out.text(cluster)
+                out.number(time_ms)
+        case PeerCursor():
+            out = Writer(_Kind.CHECKED_PEER_CURSOR if record.check else _Kind.PEER_CURSOR)
+            out.text(record.cluster)
+            ordinal, last, sequence = record.confirmed
+            _write_numbers(
+                out,
+                ordinal,
+                last.ledger_id + 1,
+                last.entry_id + 1,
+                sequence,
+                record.active,
+                record.topic_created_ms,
+                record.dropped_messages,
+                len(record.missed),
+            )
+            for first, end in record.missed:
+                out.bitmap(first)
+                out.bitmap(end)
+            if record.check:
+                _write_check(out, record.check)
+        case SubscriptionShared():
+            out = Writer(
+                _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED
+            )
+            out.text(record.name)
+            _write_numbers(out, record.generation, record.start, record.adopted, record.deleted)
+            _write_ids(out, record.skipped)
+            if record.seek_scope:
+                _write_ids(out, record.seek_scope)
+        case AcknowledgementsHeld():
+            out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD)
+            out.text(record.name)
+            _write_ledger(out, record.ledger)
+            out.bitmaps(record.chunks)
+        case BacklogDropped():
+            out = Writer(_Kind.BACKLOG_DROPPED)
+            out.text(record.name)
+            out.number(record.below)
+        case LedgerOffset():
+            out = Writer(_Kind.LEDGER_OFFSET)
+            _write_numbers(
+                out, record.first_log_ledger, record.first_schedule_ledger, record.offset
+            )
+        case OriginsForgotten():
+            out = Writer(_Kind.ORIGINS_FORGOTTEN)
+            _write_ids(out, record.watermarks)
+        case RunsLost():
+            out = Writer(_Kind.RUNS_LOST)
+            out.number(record.scheduled)
+            out.bitmap(record.first)
+            out.bitmap(record.end)
+        case ValuesCompared():
+            out = Writer(_Kind.VALUES_COMPARED)
+            out.text(record.origin)
+            _write_numbers(out, record.peer_start, record.start, record.below)
+    return out
+
+
+def _write_numbers(out: Writer, *numbers: int) -> None:
+    for number in numbers:
+        out.number(number)
+
+
+def _write_ledger(out: Writer, ledger: OriginLedger) -> None:
+    out.text(ledger.origin)
+    _write_numbers(out, ledger.ledger_id, ledger.scheduled)
+
+
+def _read_ledger(data: Reader) -> OriginLedger:
+    return OriginLedger(data.text(), data.number(), bool(data.number()))
+
+
+def _write_ids(out: Writer, ids: tuple[tuple[OriginLedger, int], ...]) -> None:
+    out.number(len(ids))
+    for ledger, number in ids:
+        _write_ledger(out, ledger)
+        out.number(number)
+
+
+def _read_ids(data: Reader) -> tuple[tuple[OriginLedger, int], ...]:
+    return tuple((_read_ledger(data), data.number()) for _ in range(data.number()))
+
+
+def _write_check(out: Writer, check: PeerCheck) -> None:
+    _write_numbers(out, check.start, check.ended_ms)
+    _write_ids(out, check.sent)
+    _write_numbers(out, check.counted_below, check.refill_below, len(check.origins))
+    for origin in check.origins:
+        out.text(origin)
+
+
+def _read_check(data: Reader) -> PeerCheck:
+    return PeerCheck(
+        data.number(),
+        data.number(),
+        _read_ids(data),
+        data.number(),
+        data.number(),
+        tuple(data.text() for _ in range(data.number())),
+    )
+
+
+def _read_cursor(data: Reader) -> PeerCursor:
+    cluster = data.text()
+    ordinal, ledger_id, entry_id, sequence, active = (data.number() for _ in range(5))
+    last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
+    return PeerCursor(
+        cluster,
+        Progress(ordinal, last, sequence),
+        bool(active),
+        data.number(),
+        data.number(),
+        tuple((data.bitmap(), data.bitmap()) for _ in range(data.number())),
+    )
+
+
+def _read_shared(data: Reader) -> SubscriptionShared:
+    return SubscriptionShared(
+        data.text(),
+        data.number(),
+        data.number(),
+        bool(data.number()),
+        bool(data.number()),
+        _read_ids(data),
+    )
+
+
+REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
+    _Kind.RUNS_ADDED: lambda data: RunsAdded(
+        bool(data.number()),
+        tuple(
+            Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
+            for _ in range(data.number())
+        ),
+    ),
+    _Kind.RECEIVED: lambda data: Received(
+        _read_ids(data), tuple((data.text(), data.number()) for _ in range(data.number()))
+    ),
+    _Kind.PEER_CURSOR: _read_cursor,
+    _Kind.CHECKED_PEER_CURSOR: lambda data: replace(_read_cursor(data), check=_read_check(data)),
+    _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
+    _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
+    _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),
+    _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
+    _Kind.VALUES_COMPARED: lambda data: ValuesCompared(
+        data.text(), data.number(), data.number(), data.number()
+    ),
+    _Kind.SUBSCRIPTION_SHARED: _read_shared,
+    _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
+    _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(
+        data.text(),
+        _read_ledger(data),
+        tuple((data.number(), data.bitmap()) for _ in range(data.number())),
+    ),
+}

@@ -1,0 +1,824 @@
+"""The records of a topic's state ledger, one per entry.
+
+A record has a version byte, a kind byte, and fields that are unsigned varints or length-prefixed
+bytes. Replaying all records in order from the newest snapshot restores the subscriptions, their
+cursors, the redelivery counts and the deduplication state. An unknown version or kind is an error
+and is never skipped, because skipping a record could cause a redelivery or a duplicate.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from enum import IntEnum
+
+from broker.api.requests import SubscriptionKind
+from broker.features.mqtt import records as mqtt_records
+from broker.features.mqtt.records import MqttChanged
+from broker.features.queues import records as queue_records
+from broker.features.queues.records import QueueRecord
+from broker.topic.state import priority_index
+from broker.topic.state.offset_records import (
+    OFFSET_READERS,
+    GroupRecord,
+    PartitionRecord,
+    write_offsets,
+)
+from broker.topic.state.priority_index import PrioritiesMarked
+from broker.topic.state.record_fields import FORMAT_VERSION, Reader, Writer
+from broker.topic.state.replication_records import (
+    REPLICATION_READERS,
+    ReplicationRecord,
+    write_replication,
+)
+from broker.topic.state.transaction_records import (
+    TRANSACTION_READERS,
+    TransactionRecord,
+    write_transaction,
+)
+from magnetar.errors import CorruptRecord
+
+SOURCES_PER_RECORD = 200
+BATCHES_PER_RECORD = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionCreated:
+    name: str
+    kind: SubscriptionKind
+    floor: int
+    created_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionDeleted:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Acknowledged:
+    """A record that acknowledges all messages before the offset `floor`, and the messages in
+    `chunks`.
+
+    See `broker.topic.state.cursor` for the format of chunks.
+    """
+
+    name: str
+    floor: int
+    chunks: tuple[tuple[int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class CursorReset:
+    """A record of a seek. All messages from the offset `floor` on become unacknowledged."""
+
+    name: str
+    floor: int
+
+
+@dataclass(frozen=True, slots=True)
+class FilterSet:
+    """A record of a subscription's new filter. If both strings are empty, there is no filter."""
+
+    name: str
+    tags: str
+    expression: str
+
+
+@dataclass(frozen=True, slots=True)
+class OptionsSet:
+    """A record of a subscription's new options for failed messages.
+
+    - `hold_failed_keys`: whether a failed message blocks later messages with the same key.
+      1 means yes, 2 means no, and 0 means the subscription type's default.
+    - `max_deliveries`: the delivery limit, or 0 for no limit.
+    - `dead_letter_topic`: the topic's name, or empty for the default topic.
+    - `roles`: the roles of the client that chose the dead-letter topic. This field is written only
+      if all brokers can read it.
+    """
+
+    name: str
+    hold_failed_keys: int
+    max_deliveries: int
+    dead_letter_topic: str
+    roles: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumersCounted:
+    """A record of a subscription's type and its number of consumers.
+
+    The number includes consumers that are expected to reconnect. The record is written only if all
+    brokers can read it (see `metadata.levels`).
+    """
+
+    name: str
+    kind: SubscriptionKind
+    consumers: int
+
+
+@dataclass(frozen=True, slots=True)
+class SeeksCounted:
+    """A record of a subscription's epoch, which each seek increments.
+
+    It is written only if all brokers can read it (see `metadata.levels`).
+    """
+
+    name: str
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class EpochPassed:
+    """A record that a subscription has finished all earlier layout epochs, in all partitions.
+
+    A `CursorReset` cancels it.
+    """
+
+    name: str
+    layout_epoch: int
+
+
+@dataclass(frozen=True, slots=True)
+class RedeliveryCount:
+    """The redelivery count of some messages of one log entry.
+
+    `first_ordinal` is the offset of the entry's first message, and `mask` is a bitmask of the
+    failed messages. `reason` is the cause of their last failure. The messages are due again
+    `delay_ms` after that failure, at the wall-clock time `due_ms`. If `holds` is true and the
+    subscription's options allow blocking, the messages block later messages with the same keys.
+    """
+
+    first_ordinal: int
+    mask: int
+    count: int
+    due_ms: int = 0
+    delay_ms: int = 0
+    reason: str = ""
+    holds: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Redelivered:
+    """A record of redelivery counts.
+
+    It is stored as kind FAILED if any count has `due_ms`, `reason` or `holds` set, and otherwise as
+    the more compact kind REDELIVERED.
+    """
+
+    name: str
+    counts: tuple[RedeliveryCount, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Suspected:
+    """A record of messages that may have crashed a consumer, because they were in flight to it.
+
+    `marks` has a pair for each log entry: the offset of its first message, and a bitmask of the
+    suspected messages. The record is written only if all brokers can read it (see
+    `metadata.levels`).
+    """
+
+    name: str
+    marks: tuple[tuple[int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class InputsAborted:
+    """A record of the ordinals that one aborted transaction had acknowledged.
+
+    Without ranges, it cancels the earlier ones, as a `CursorReset` does. It needs level
+    `ABORTED_INPUTS`.
+    """
+
+    name: str
+    ranges: tuple[tuple[int, int], ...]
+    abort_epoch: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBatch:
+    """The sequence ids of a producer's batch, and the entry in which it was stored."""
+
+    first_sequence_id: int
+    last_sequence_id: int
+    ledger_id: int
+    entry_id: int
+    count: int = 0
+    """The number of messages in the batch, or 0 if it is unknown."""
+    transaction_id: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class SourceProgress:
+    """The stored deduplication state of one producer name.
+
+    `last_sequence_id` is -1 if nothing is stored yet. `idle_since_ms` is when the producer
+    disconnected, or 0 if it may still be connected.
+    """
+
+    name: str
+    automatic: bool
+    epoch: int
+    last_sequence_id: int
+    idle_since_ms: int
+    batches: tuple[StoredBatch, ...]
+    partitions: int = 0
+    """The topic's number of partitions when a producer first used this name, or 0 if unknown."""
+
+    @property
+    def has_details(self) -> bool:
+        """Whether the record has values that release 0.2.0 cannot read."""
+        return bool(self.partitions) or any(batch.count for batch in self.batches)
+
+    def without_details(self) -> SourceProgress:
+        return replace(
+            self, partitions=0, batches=tuple(replace(batch, count=0) for batch in self.batches)
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class SourcesAdvanced:
+    sources: tuple[SourceProgress, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SourcesForgotten:
+    names: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoint:
+    """A record that marks a position in the topic's log as checkpointed.
+
+    The preceding state records reflect the log up to and including that position. Recovery replays
+    the log from the next entry on. The position (-1, -1) is before the first entry.
+    """
+
+    ledger_id: int
+    entry_id: int
+    next_ordinal: int
+    append_time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedPart:
+    """The messages of one log entry that belong to a planned batch (see `ForwardPlanned`)."""
+
+    ledger_id: int
+    entry_id: int
+    first_ordinal: int
+    mask: int
+
+
+@dataclass(frozen=True, slots=True)
+class ForwardPlanned:
+    """A record of the next batch of messages to copy to the topic `target`.
+
+    The messages are either going to a dead-letter topic, or being sent back from one. The record
+    lists them, and gives the batch's first sequence id.
+    """
+
+    name: str
+    target: str
+    first_sequence_id: int
+    parts: tuple[PlannedPart, ...]
+
+    @property
+    def count(self) -> int:
+        """Number of messages in the batch."""
+        return sum(part.mask.bit_count() for part in self.parts)
+
+
+@dataclass(frozen=True, slots=True)
+class TopicEpoch:
+    """A record of the latest epoch granted to an exclusive producer.
+
+    `claimant` names the producer that may reconnect with this epoch, and is empty if no producer
+    may. `connected` is true if that producer had exclusive access when the record was written.
+    """
+
+    epoch: int
+    claimant: str
+    connected: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleProgress:
+    """A record of the schedule's progress, written just before a checkpoint.
+
+    `ledger_id` and `entry_id` give the last schedule record reflected in the deduplication state.
+    `fired_due_ms` and `fired_sequence` give the sort key up to which delayed messages were
+    delivered. In both pairs, (-1, -1) means none.
+    """
+
+    ledger_id: int
+    entry_id: int
+    next_sequence: int
+    fired_due_ms: int
+    fired_sequence: int
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleSourcesAdvanced:
+    """A record of changes to the schedule's deduplication state.
+
+    The batch positions in this record refer to the schedule's ledgers, not to the topic's log.
+    """
+
+    sources: tuple[SourceProgress, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LogLength:
+    """A record of a log ledger's size and range of message offsets, up to a given entry.
+
+    The values include that entry. They are kept in the state ledger because ledger recovery cannot
+    determine them for a ledger that was left open.
+    """
+
+    ledger_id: int
+    entry_id: int
+    size_bytes: int
+    first_ordinal: int
+    end_ordinal: int
+
+
+StateRecord = (
+    SubscriptionCreated
+    | SubscriptionDeleted
+    | Acknowledged
+    | CursorReset
+    | Redelivered
+    | SourcesAdvanced
+    | SourcesForgotten
+    | Checkpoint
+    | FilterSet
+    | OptionsSet
+    | ForwardPlanned
+    | Suspected
+    | InputsAborted
+    | ConsumersCounted
+    | SeeksCounted
+    | EpochPassed
+    | ScheduleProgress
+    | ScheduleSourcesAdvanced
+    | TopicEpoch
+    | LogLength
+    | ReplicationRecord
+    | PartitionRecord
+    | GroupRecord
+    | TransactionRecord
+    | PrioritiesMarked
+    | QueueRecord
+    | MqttChanged
+)
+
+
+class _Kind(IntEnum):
+    SUBSCRIPTION_CREATED = 1
+    SUBSCRIPTION_DELETED = 2
+    ACKNOWLEDGED = 3
+    CURSOR_RESET = 4
+    REDELIVERED = 5
+    SOURCES_ADVANCED = 6
+    SOURCES_FORGOTTEN = 7
+    CHECKPOINT = 8
+    FILTER_SET = 16
+    OPTIONS_SET = 17
+    FORWARD_PLANNED = 22
+    SCHEDULE_PROGRESS = 24
+    SCHEDULE_SOURCES_ADVANCED = 25
+    TOPIC_EPOCH = 32
+    LOG_LENGTH = 34
+    FAILED = 36
+    SUSPECTED = 40
+    OPTIONS_WITH_ROLES = 41
+    CONSUMERS_COUNTED = 42
+    SEEKS_COUNTED = 43
+    SOURCES_WITH_DETAILS = 46
+    SCHEDULE_SOURCES_WITH_DETAILS = 47
+    # 48 to 58 and 60 are in `replication_records`.
+    EPOCH_PASSED = 59
+    # 64 to 72 are in `offset_records`.
+    # 80 to 90 and 92 are in `transaction_records`.
+    INPUTS_ABORTED = 91
+    SOURCES_WITH_TRANSACTIONS = 95
+
+
+def encode(record: StateRecord) -> bytes:
+    match record:
+        case SubscriptionCreated():
+            out = Writer(_Kind.SUBSCRIPTION_CREATED)
+            out.text(record.name)
+            for value in (record.kind, record.floor, record.created_ms):
+                out.number(value)
+        case SubscriptionDeleted():
+            out = Writer(_Kind.SUBSCRIPTION_DELETED)
+            out.text(record.name)
+        case Acknowledged():
+            out = Writer(_Kind.ACKNOWLEDGED)
+            out.text(record.name)
+            out.number(record.floor)
+            out.bitmaps(record.chunks)
+        case CursorReset():
+            out = Writer(_Kind.CURSOR_RESET)
+            out.text(record.name)
+            out.number(record.floor)
+        case FilterSet():
+            out = Writer(_Kind.FILTER_SET)
+            for text in (record.name, record.tags, record.expression):
+                out.text(text)
+        case OptionsSet():
+            out = _write_options(record)
+        case Redelivered():
+            out = _write_redelivered(record)
+        case Suspected():
+            out = Writer(_Kind.SUSPECTED)
+            out.text(record.name)
+            out.bitmaps(record.marks)
+        case ConsumersCounted():
+            out = _write_counted(record)
+        case SeeksCounted():
+            out = _write_number(_Kind.SEEKS_COUNTED, record.name, record.epoch)
+        case EpochPassed():
+            out = _write_number(_Kind.EPOCH_PASSED, record.name, record.layout_epoch)
+        case ForwardPlanned():
+            out = _write_planned(record)
+        case SourcesAdvanced() if any(x.transaction_id for y in record.sources for x in y.batches):
+            out = _write_transactional_sources(record.sources)
+        case SourcesAdvanced():
+            out = _write_sources(_Kind.SOURCES_ADVANCED, _Kind.SOURCES_WITH_DETAILS, record.sources)
+        case ScheduleProgress():
+            out = _write_progress(record)
+        case ScheduleSourcesAdvanced():
+            out = _write_sources(
+                _Kind.SCHEDULE_SOURCES_ADVANCED, _Kind.SCHEDULE_SOURCES_WITH_DETAILS, record.sources
+            )
+        case SourcesForgotten():
+            out = Writer(_Kind.SOURCES_FORGOTTEN)
+            out.number(len(record.names))
+            for name in record.names:
+                out.text(name)
+        case Checkpoint():
+            out = Writer(_Kind.CHECKPOINT)
+            for value in (
+                record.ledger_id + 1,
+                record.entry_id + 1,
+                record.next_ordinal,
+                record.append_time_ms,
+            ):
+                out.number(value)
+        case LogLength():
+            out = _write_log_length(record)
+        case TopicEpoch():
+            out = Writer(_Kind.TOPIC_EPOCH)
+            out.number(record.epoch)
+            out.text(record.claimant)
+            out.number(int(record.connected))
+        case _:
+            out = _write_other(record)
+    return bytes(out.out)
+
+
+def _write_other(
+    record: InputsAborted
+    | PartitionRecord
+    | GroupRecord
+    | TransactionRecord
+    | PrioritiesMarked
+    | QueueRecord
+    | MqttChanged
+    | ReplicationRecord,
+) -> Writer:
+    if isinstance(record, InputsAborted):
+        out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
+        return out.ranges(record.ranges).values(record.abort_epoch)
+    if isinstance(record, MqttChanged):
+        return mqtt_records.write_mqtt_record(record)
+    if isinstance(record, QueueRecord):
+        return queue_records.write_queue_record(record)
+    if isinstance(record, PrioritiesMarked):
+        return priority_index.write_priorities(record)
+    if isinstance(record, PartitionRecord | GroupRecord):
+        return write_offsets(record)
+    if isinstance(record, TransactionRecord):
+        return write_transaction(record)
+    return write_replication(record)
+
+
+def _write_progress(record: ScheduleProgress) -> Writer:
+    out = Writer(_Kind.SCHEDULE_PROGRESS)
+    for value in (
+        record.ledger_id + 1,
+        record.entry_id + 1,
+        record.next_sequence,
+        record.fired_due_ms + 1,
+        record.fired_sequence + 1,
+    ):
+        out.number(value)
+    return out
+
+
+def _write_number(kind: _Kind, name: str, number: int) -> Writer:
+    out = Writer(kind)
+    out.text(name)
+    out.number(number)
+    return out
+
+
+def _write_counted(record: ConsumersCounted) -> Writer:
+    out = Writer(_Kind.CONSUMERS_COUNTED)
+    out.text(record.name)
+    out.number(record.kind)
+    out.number(record.consumers)
+    return out
+
+
+def _write_options(record: OptionsSet) -> Writer:
+    out = Writer(_Kind.OPTIONS_WITH_ROLES if record.roles else _Kind.OPTIONS_SET)
+    out.text(record.name)
+    out.number(record.hold_failed_keys)
+    out.number(record.max_deliveries)
+    out.text(record.dead_letter_topic)
+    if record.roles:
+        out.number(len(record.roles))
+        for role in record.roles:
+            out.text(role)
+    return out
+
+
+def _write_redelivered(record: Redelivered) -> Writer:
+    if any(one.due_ms or one.reason or one.holds for one in record.counts):
+        return _write_failed(record)
+    out = Writer(_Kind.REDELIVERED)
+    out.text(record.name)
+    out.number(len(record.counts))
+    for count in record.counts:
+        out.number(count.first_ordinal)
+        out.bitmap(count.mask)
+        out.number(count.count)
+    return out
+
+
+def _write_failed(record: Redelivered) -> Writer:
+    """Encode redelivery counts with their delays and reasons.
+
+    Each reason is stored once. A count refers to its reason by index, and index 0 means no reason.
+    """
+    out = Writer(_Kind.FAILED)
+    out.text(record.name)
+    reasons = dict.fromkeys(one.reason for one in record.counts if one.reason)
+    out.number(len(reasons))
+    for reason in reasons:
+        out.text(reason)
+    places = {reason: place for place, reason in enumerate(reasons, 1)}
+    out.number(len(record.counts))
+    for count in record.counts:
+        out.number(count.first_ordinal)
+        out.bitmap(count.mask)
+        out.number(count.count << 1 | count.holds)
+        out.number(count.due_ms)
+        out.number(count.delay_ms)
+        out.number(places.get(count.reason, 0))
+    return out
+
+
+def _write_log_length(record: LogLength) -> Writer:
+    out = Writer(_Kind.LOG_LENGTH)
+    for value in (
+        record.ledger_id,
+        record.entry_id,
+        record.size_bytes,
+        record.first_ordinal,
+        record.end_ordinal,
+    ):
+        out.number(value)
+    return out
+
+
+def _write_planned(record: ForwardPlanned) -> Writer:
+    out = Writer(_Kind.FORWARD_PLANNED)
+    out.text(record.name)
+    out.text(record.target)
+    out.number(record.first_sequence_id)
+    out.number(len(record.parts))
+    for part in record.parts:
+        out.number(part.ledger_id)
+        out.number(part.entry_id)
+        out.number(part.first_ordinal)
+        out.bitmap(part.mask)
+    return out
+
+
+def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress, ...]) -> Writer:
+    details = any(source.has_details for source in sources)
+    out = Writer(detailed if details else plain)
+    out.number(len(sources))
+    for source in sources:
+        _write_source(out, source)
+        if details:
+            for value in (source.partitions, *(batch.count for batch in source.batches)):
+                out.number(value)
+    return out
+
+
+def _write_transactional_sources(sources: tuple[SourceProgress, ...]) -> Writer:
+    out = Writer(_Kind.SOURCES_WITH_TRANSACTIONS).values(len(sources))
+    for source in sources:
+        _write_source(out, source)
+        out.values(source.partitions, *(batch.count for batch in source.batches))
+        out.values(*(batch.transaction_id for batch in source.batches))
+    return out
+
+
+def _read_transactional_source(data: Reader) -> SourceProgress:
+    source = _read_source(data, details=True)
+    pairs = zip(source.batches, data.numbers(len(source.batches)), strict=True)
+    return replace(source, batches=tuple(replace(x, transaction_id=y) for x, y in pairs))
+
+
+def _write_source(out: Writer, source: SourceProgress) -> None:
+    out.text(source.name)
+    for value in (
+        int(source.automatic),
+        source.epoch,
+        source.last_sequence_id + 1,
+        source.idle_since_ms,
+        len(source.batches),
+    ):
+        out.number(value)
+    for batch in source.batches:
+        for value in (
+            batch.first_sequence_id,
+            batch.last_sequence_id - batch.first_sequence_id,
+            batch.ledger_id,
+            batch.entry_id,
+        ):
+            out.number(value)
+
+
+def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:
+    name = data.text()
+    automatic, epoch, last, idle_since_ms, count = data.numbers(5)
+    fields = iter(data.numbers(4 * count))
+    partitions, *counts = data.numbers(1 + count) if details else [0] * (1 + count)
+    batches = [
+        StoredBatch(first, first + more, ledger_id, entry_id, messages)
+        for first, more, ledger_id, entry_id, messages in zip(
+            fields, fields, fields, fields, counts, strict=True
+        )
+    ]
+    return SourceProgress(
+        name, bool(automatic), epoch, last - 1, idle_since_ms, tuple(batches), partitions
+    )
+
+
+def _read_acknowledged(data: Reader) -> Acknowledged:
+    name, floor, count = data.text(), data.number(), data.number()
+    return Acknowledged(name, floor, tuple((data.number(), data.bitmap()) for _ in range(count)))
+
+
+def _read_redelivered(data: Reader) -> Redelivered:
+    name, count = data.text(), data.number()
+    return Redelivered(
+        name,
+        tuple(RedeliveryCount(data.number(), data.bitmap(), data.number()) for _ in range(count)),
+    )
+
+
+def _read_failed(data: Reader) -> Redelivered:
+    name = data.text()
+    reasons = ["", *(data.text() for _ in range(data.number()))]
+    counts = []
+    for _ in range(data.number()):
+        first, mask = data.number(), data.bitmap()
+        count, due_ms, delay_ms, place = (data.number() for _ in range(4))
+        if place >= len(reasons):
+            raise CorruptRecord(f"invalid state record: reason index {place} is out of range")
+        counts.append(
+            RedeliveryCount(
+                first, mask, count >> 1, due_ms, delay_ms, reasons[place], bool(count & 1)
+            )
+        )
+    return Redelivered(name, tuple(counts))
+
+
+def _read_suspected(data: Reader) -> Suspected:
+    name, count = data.text(), data.number()
+    return Suspected(name, tuple((data.number(), data.bitmap()) for _ in range(count)))
+
+
+def _read_planned(data: Reader) -> ForwardPlanned:
+    name, target, first, count = data.text(), data.text(), data.number(), data.number()
+    return ForwardPlanned(
+        name,
+        target,
+        first,
+        tuple(
+            PlannedPart(data.number(), data.number(), data.number(), data.bitmap())
+            for _ in range(count)
+        ),
+    )
+
+
+def _read_created(data: Reader) -> SubscriptionCreated:
+    name, kind, floor, created_ms = data.text(), data.number(), data.number(), data.number()
+    return SubscriptionCreated(name, SubscriptionKind(kind), floor, created_ms)
+
+
+def _read_topic_epoch(data: Reader) -> TopicEpoch:
+    epoch, claimant, connected = data.number(), data.text(), data.number()
+    return TopicEpoch(epoch, claimant, bool(connected))
+
+
+_READERS: dict[int, Callable[[Reader], StateRecord]] = {
+    _Kind.SUBSCRIPTION_CREATED: _read_created,
+    _Kind.SUBSCRIPTION_DELETED: lambda data: SubscriptionDeleted(data.text()),
+    _Kind.ACKNOWLEDGED: _read_acknowledged,
+    _Kind.CURSOR_RESET: lambda data: CursorReset(data.text(), data.number()),
+    _Kind.REDELIVERED: _read_redelivered,
+    _Kind.FAILED: _read_failed,
+    _Kind.SUSPECTED: _read_suspected,
+    _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges(), data.number()),
+    _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
+    _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
+    _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(
+        data.text(), SubscriptionKind(data.number()), data.number()
+    ),
+    _Kind.SOURCES_ADVANCED: lambda data: SourcesAdvanced(
+        tuple(_read_source(data) for _ in range(data.number()))
+    ),
+    _Kind.SOURCES_FORGOTTEN: lambda data: SourcesForgotten(
+        tuple(data.text() for _ in range(data.number()))
+    ),
+    _Kind.CHECKPOINT: lambda data: Checkpoint(
+        data.number() - 1, data.number() - 1, data.number(), data.number()
+    ),
+    _Kind.FORWARD_PLANNED: _read_planned,
+    _Kind.SCHEDULE_PROGRESS: lambda data: ScheduleProgress(
+        data.number() - 1, data.number() - 1, data.number(), data.number() - 1, data.number() - 1
+    ),
+    _Kind.SCHEDULE_SOURCES_ADVANCED: lambda data: ScheduleSourcesAdvanced(
+        tuple(_read_source(data) for _ in range(data.number()))
+    ),
+    _Kind.SOURCES_WITH_TRANSACTIONS: lambda data: SourcesAdvanced(
+        tuple(_read_transactional_source(data) for _ in range(data.number()))
+    ),
+    _Kind.SOURCES_WITH_DETAILS: lambda data: SourcesAdvanced(
+        tuple(_read_source(data, details=True) for _ in range(data.number()))
+    ),
+    _Kind.SCHEDULE_SOURCES_WITH_DETAILS: lambda data: ScheduleSourcesAdvanced(
+        tuple(_read_source(data, details=True) for _ in range(data.number()))
+    ),
+    _Kind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
+    _Kind.OPTIONS_SET: lambda data: OptionsSet(
+        data.text(), data.number(), data.number(), data.text()
+    ),
+    _Kind.OPTIONS_WITH_ROLES: lambda data: OptionsSet(
+        data.text(),
+        data.number(),
+        data.number(),
+        data.text(),
+        tuple(data.text() for _ in range(data.number())),
+    ),
+    _Kind.TOPIC_EPOCH: _read_topic_epoch,
+    _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
+    **REPLICATION_READERS,
+    **OFFSET_READERS,
+    **TRANSACTION_READERS,
+    priority_index.KIND: priority_index.read_priorities,
+    **queue_records.READERS,
+    mqtt_records.KIND: mqtt_records.read_mqtt_record,
+}
+
+
+def decode(data: bytes) -> StateRecord:
+    """Decode a state record. Raises CorruptRecord if it is unknown, truncated or too long."""
+    if len(data) < 2 or data[0] != FORMAT_VERSION or data[1] not in _READERS:
+        raise CorruptRecord(f"unknown version or kind of state record: {data[:2].hex()}")
+    reader = Reader(data)
+    try:
+        record = _READERS[data[1]](reader)
+    except (ValueError, zlib.error) as error:
+        raise CorruptRecord(f"cannot decode a state record: {error}") from error
+    if reader.at != len(data):
+        raise CorruptRecord("unexpected bytes after the end of a state record")
+    return record
+
+
+def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ...]]:
+    """Split producers' deduplication states into groups that each fit into one record."""
+    parts: list[tuple[SourceProgress, ...]] = []
+    part: list[SourceProgress] = []
+    batches = 0
+    for source in sources:
+        part.append(source)
+        batches += len(source.batches)
+        if len(part) >= SOURCES_PER_RECORD or batches >= BATCHES_PER_RECORD:
+            parts.append(tuple(part))
+            part, batches = [], 0
+    if part:
+        parts.append(tuple(part))
+    return parts

@@ -1,0 +1,23 @@
+"""Subscriptions: their cursors, their consumers and the settings that those consumers share.
+
+Delivery itself is in `broker.topic.dispatch`.
+
+- `subscription`: the `Subscription` class. Most other modules here are its helpers.
+- `view`: the members of `Subscription` that the helpers use.
+- `acknowledging`: applies acknowledgements and makes them durable.
+- `aborts`: redelivers the inputs of aborted transactions before later messages.
+- `epoch_order`: keeps keys in order across a resize.
+- `start`: chooses the start position of a new subscription.
+- `agreement`: checks a joining consumer's settings against the subscription's settings.
+- `subscription_filter`: the stored message filter.
+- `subscription_options`: the stored options for failed messages.
+- `absences`: reserves a disconnected consumer's messages while it may still reconnect.
+- `expected_consumers`: counts the disconnected consumers that may reconnect.
+- `backlog`: skips, clears or expires the backlog on request.
+- `backlog_expiry`: expires old messages when no consumer is reading them.
+- `dead_letter_recovery`: finishes dead-lettering that the topic's previous broker began.
+- `bounds`: logs a warning when a limit blocks delivery.
+- `subscription_report`: builds a subscription's statistics.
+- `broadcast_groups`: names the subscriptions of groups in which every member gets every message.
+- `by_name`: looks up a topic's subscriptions by name.
+"""

@@ -1,0 +1,177 @@
+"""Decides which filter and options a subscription has after a consumer joins.
+
+A new consumer's settings replace the stored settings if no other consumer is connected or expected
+to reconnect. Otherwise the consumer's filter must match the stored filter, and any options that it
+sets must match the stored options. A reconnecting consumer never changes the settings, and a FIFO
+consumer never changes an existing dead-letter policy.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Protocol
+
+from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
+from broker.selector import FilterSyntaxError, parse_filter
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.state.subscription_name import group_of
+from broker.topic.subscriptions.subscription_options import dead_letter_name, holds
+from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
+from magnetar.topic import TopicName
+from metadata.subscriptions import SubscriptionSettings
+
+
+class JoinedSubscription(Protocol):
+    """The members of `Subscription` that `agreed_settings` uses."""
+
+    name: str
+    kind: SubscriptionKind
+
+    @property
+    def consumers(self) -> list[ConsumerSession]: ...
+
+    @property
+    def in_use(self) -> bool: ...
+
+    @property
+    def dead_letter_target(self) -> str: ...
+
+
+def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
+    """Return the subscription settings that a consumer requests. Raises InvalidArgument."""
+    target = request.dead_letter_topic and dead_letter_name(request.dead_letter_topic).full
+    if target in (topic, TopicName.parse(topic).base.full):
+        raise InvalidArgument("the dead-letter topic must differ from the subscription's topic")
+    if request.hold_failed_keys is HoldFailedKeys.FIFO and request.kind != SubscriptionKind.SHARED:
+        raise InvalidArgument(
+            f"FIFO delivery needs a shared subscription, not a {request.kind.name.lower()} one"
+        )
+    wanted = request.filter
+    settings = SubscriptionSettings(
+        wanted.tags_text if wanted else "",
+        wanted.expression_text if wanted else "",
+        request.hold_failed_keys,
+        request.max_deliveries,
+        target,
+        request.roles,
+    )
+    check_read_compacted(request, settings)
+    return settings
+
+
+def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) -> None:
+    """Raise InvalidArgument if a consumer asks for compacted reads, but cannot have them."""
+    if not request.read_compacted:
+        return
+    if not TopicName.parse(request.topic).persistent:
+        raise InvalidArgument(f"read_compacted needs a persistent topic, not {request.topic}")
+    if request.kind not in (SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER):
+        raise InvalidArgument(
+            "read_compacted needs an exclusive or failover subscription, not a"
+            f" {request.kind.name.lower()} one"
+        )
+    if settings.max_deliveries or holds(HoldFailedKeys(settings.hold_failed_keys), request.kind):
+        raise InvalidArgument(
+            "read_compacted cannot be combined with a dead-letter policy or hold_failed_keys"
+        )
+
+
+def agreed_settings(
+    current: SubscriptionSettings,
+    subscription: JoinedSubscription,
+    kind: SubscriptionKind,
+    wanted: SubscriptionSettings,
+    joining: Joining,
+) -> SubscriptionSettings:
+    """Return the settings that the subscription would have after this consumer joins.
+
+    Raises:
+        InvalidArgument: The settings conflict, and the consumer is reconnecting.
+        ConnectionFailed: Only disconnected consumers use conflicting settings, so a retry may
+            succeed.
+        ConsumerBusy: The settings conflict in any other case.
+    """
+    if _same_filter(current, wanted):
+        wanted = replace(wanted, tags=current.tags, expression=current.expression)
+    if wanted.hold_failed_keys == HoldFailedKeys.FIFO and current.max_deliveries:
+        wanted = _with_omitted(replace(wanted, max_deliveries=0, dead_letter_topic=""), current)
+    if not subscription.in_use and joining is Joining.NEW:
+        return wanted
+    if joining is Joining.MOVED:
+        if not subscription.in_use:
+            return _with_omitted(wanted, current)
+        current = replace(_with_omitted(current, wanted), hold_failed_keys=current.hold_failed_keys)
+    conflict = _conflict(subscription, kind, wanted, current)
+    if conflict is None:
+        # An application can move to a new role while it runs.
+        return replace(current, roles=wanted.roles or current.roles)
+    name, (has, requested) = group_of(subscription.name), conflict
+    if joining is Joining.RECONNECTING:
+        raise InvalidArgument(
+            f"cannot reconnect: subscription {name!r} was changed while this consumer was"
+            f" disconnected; it is now used {has}, not {requested}; subscribe again with the new"
+            " settings, or use another subscription name"
+        )
+    if subscription.in_use and not subscription.consumers:
+        raise ConnectionFailed(
+            f"conflicting settings: subscription {name!r} is reserved for a disconnected consumer"
+            f" that uses it {has}, not {requested}; try again after that consumer's grace period"
+            " (policy consumer_return_ms)"
+        )
+    raise ConsumerBusy(
+        f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
+        " same settings as its other consumers"
+    )
+
+
+def _same_filter(one: SubscriptionSettings, other: SubscriptionSettings) -> bool:
+    """Return whether the two filters differ at most in their formatting."""
+    if (one.tags, one.expression) == (other.tags, other.expression):
+        return True
+    try:
+        return parse_filter(one.tags, one.expression) == parse_filter(other.tags, other.expression)
+    except FilterSyntaxError:  # stored by a version with a larger syntax
+        return False
+
+
+def _with_omitted(
+    settings: SubscriptionSettings, fallback: SubscriptionSettings
+) -> SubscriptionSettings:
+    named = settings if settings.dead_letter_topic or settings.max_deliveries else fallback
+    return replace(
+        settings,
+        hold_failed_keys=settings.hold_failed_keys or fallback.hold_failed_keys,
+        max_deliveries=named.max_deliveries,
+        dead_letter_topic=named.dead_letter_topic,
+        roles=named.roles,
+    )
+
+
+def _conflict(
+    subscription: JoinedSubscription,
+    kind: SubscriptionKind,
+    wanted: SubscriptionSettings,
+    current: SubscriptionSettings,
+) -> tuple[str, str] | None:
+    """Describe the first conflicting setting as (current, requested), or return None."""
+    if subscription.in_use and kind is not subscription.kind:
+        return f"as {subscription.kind.name.lower()}", f"as {kind.name.lower()}"
+    if (wanted.tags, wanted.expression) != (current.tags, current.expression):
+        return f"with {_filter_text(current)}", f"with {_filter_text(wanted)}"
+    now = holds(HoldFailedKeys(current.hold_failed_keys), kind)
+    if wanted.hold_failed_keys == HoldFailedKeys.FIFO != current.hold_failed_keys:
+        return "without FIFO delivery", "with it"
+    if wanted.hold_failed_keys and now is (wanted.hold_failed_keys == HoldFailedKeys.PASS):
+        return f"with hold_failed_keys {'hold' if now else 'pass'}", "pass" if now else "hold"
+    if wanted.max_deliveries and wanted.max_deliveries != current.max_deliveries:
+        limit = current.max_deliveries or "unlimited"
+        return f"with max_deliveries {limit}", str(wanted.max_deliveries)
+    target = current.dead_letter_topic or subscription.dead_letter_target
+    if wanted.dead_letter_topic and wanted.dead_letter_topic != target:
+        return f"with dead_letter_topic {target}", wanted.dead_letter_topic
+    return None
+
+
+def _filter_text(settings: SubscriptionSettings) -> str:
+    parts = (("tags", settings.tags), ("filter", settings.expression))
+    return " and ".join(f"{what} {text!r}" for what, text in parts if text) or "no filter"

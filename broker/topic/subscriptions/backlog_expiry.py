@@ -1,0 +1,230 @@
+"""Expires the backlog of subscriptions whose consumers are absent or stuck.
+
+Normally a message's time to live is checked on delivery (see `broker.topic.dispatch.expiry`). When
+nothing is delivered, expired messages would stay forever. This module therefore scans the oldest
+unacknowledged messages periodically, with a limited number of reads per scan.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Protocol
+
+from broker.topic.dispatch.expiry import Expiry, ExpiryHost
+from broker.topic.dispatch.in_flight import InFlightEntries
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.state.cursor import full_mask
+from ledger.position import BEFORE_FIRST
+from magnetar.entry import indexes_of
+from magnetar.runtime.clock import Clock
+
+READS_PER_SCAN = 64
+"""Maximum number of log reads in one scan of a backlog."""
+FIRST_READ_ENTRIES = 16
+"""Size of a scan's first read. It is small, because often only a few messages have expired."""
+READ_ENTRIES = 1_000
+READ_BYTES = 1 << 20
+
+
+class BacklogHost(ExpiryHost, Protocol):
+    """The members of `Subscription` that `BacklogExpiry` uses."""
+
+    @property
+    def backlog_messages(self) -> int: ...
+
+    @property
+    def awaits_compacted(self) -> bool:
+        """Whether a consumer may be about to get compacted messages, which do not expire."""
+
+    def dropping(self, below: int) -> None:
+        """Report that messages before the offset `below` are about to expire in this cluster."""
+
+    def acknowledge_range(self, first: int, end: int) -> None:
+        """Acknowledge the messages with offsets in `range(first, end)` without delivering them."""
+
+
+class BacklogExpiry:
+    def __init__(
+        self,
+        host: BacklogHost,
+        log: TopicLog,
+        expiry: Expiry,
+        in_flight: InFlightEntries,
+        clock: Clock,
+    ) -> None:
+        self._host = host
+        self._log = log
+        self._expiry = expiry
+        self._in_flight = in_flight
+        self._clock = clock
+        self._seen_floor = -1
+        self._quiet_until_ms: int | None = 0
+        self._unfinished = False
+        """Whether the last scan stopped early, at a limit on reads or pending dead letters."""
+
+    async def run(self) -> None:
+        """Scan the backlog once for expired messages.
+
+        Read errors propagate, and the next scan tries again.
+        """
+        host = self._host
+        # Messages in flight cannot expire, so there is nothing to read if all are in flight.
+        waiting = host.backlog_messages - self._in_flight.messages
+        if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:
+            return
+        floor = host.cursor.floor
+        if floor != self._seen_floor:
+            # The cursor is moving, so dispatch expires the messages.
+            self._seen_floor, self._quiet_until_ms = floor, 0
+            return
+        now_ms = self._clock.wall_ms()
+        if self._quiet_until_ms is None or now_ms < self._quiet_until_ms:
+            return
+        self._expiry.begin_turn()
+        before = host.backlog_messages
+        ttl_ms = host.policies.message_ttl_ms
+        if ttl_ms and not host.policies.dead_letter_expired:
+            await self._expire_until(now_ms - ttl_ms, by_ttl=True)
+        try:
+            await self._read_head()
+        except BaseException:
+            self._quiet_until_ms = 0  # the scan is incomplete, so the next one must repeat it
+            raise
+        if host.backlog_messages < before:
+            host.wake()  # expired messages may have counted towards a limit
+
+    async def run_without_consumers(self) -> int | None:
+        """Scan the backlog of a subscription without consumers for expired messages.
+
+        Return the wall-clock time of the next scan in milliseconds, or 0 if the next scan should
+        happen soon. Return None if no scan is needed until the backlog changes.
+        """
+        if not self._host.backlog_messages:
+            return None
+        if self._in_flight.messages or self._expiry.full:
+            return 0  # a consumer may still reconnect, or the dead-letter topic is slow
+        if self._host.cursor.floor != self._seen_floor:
+            self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
+        await self.run()
+        return 0 if self._unfinished else self._quiet_until_ms or None
+
+    async def run_now(self) -> int | None:
+        """Like `run_without_consumers`, but scan even if there are consumers."""
+        self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
+        self._unfinished = False
+        await self.run()
+        return 0 if self._unfinished or self._expiry.full else self._quiet_until_ms or None
+
+    async def expire_older_than(self, age_ms: int) -> int:
+        """Discard the messages older than `age_ms`, and return how many were discarded.
+
+        Messages in flight are kept. The discarded messages are not dead-lettered.
+        """
+        self._expiry.begin_turn()
+        before = self._host.backlog_messages
+        await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False)
+        self._host.wake()
+        return before - self._host.backlog_messages
+
+    def changed(self) -> None:
+        """Force the next scan to check the backlog, for example after a policy change."""
+        self._quiet_until_ms = 0
+
+    async def _expire_until(self, time_ms: int, *, by_ttl: bool) -> None:
+        """Discard the messages appended up to this time, except for messages in flight.
+
+        If `by_ttl` is true, messages that reached `max_deliveries` are also kept, because they must
+        still be dead-lettered. So are those that a transaction hid later, or acknowledges.
+        """
+        after = await self._log.before_time(time_ms + 1)
+        if after == BEFORE_FIRST:
+            return  # earlier messages are deleted, or compacted and perhaps not expired
+        end = await self._log.ordinal_after(after)
+        at = self._host.cursor.floor
+        if by_ttl:
+            released = self._log.transactions.released.first_after(time_ms)
+            end = min(end, self._log.stable_ordinal, end if released is None else released)
+            if self._host.awaits_compacted:
+                return
+            at = max(at, self._host.counts.pending_below)
+        if end <= at:
+            return
+        self._host.dropping(end)
+        before = self._host.backlog_messages
+        for first, mask in sorted(self._kept_masks(by_ttl=by_ttl).items()):
+            kept_end = first + mask.bit_length()
+            if kept_end <= at:
+                continue
+            if first >= end:
+                break
+            self._host.acknowledge_range(at, first)
+            beside = full_mask(min(kept_end, end) - first) & ~mask
+            for index in indexes_of(beside):
+                self._host.acknowledge_range(first + index, first + index + 1)
+            at = max(at, min(kept_end, end))
+        self._host.acknowledge_range(at, end)
+        self._expiry.expired_messages += before - self._host.backlog_messages
+
+    def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
+        kept, others = dict(self._in_flight.masks()), self._expiry.dead_lettering_masks()
+        if by_ttl:
+            pending = self._host.counts.pending.items()
+            others = chain(others, self._expiry.exhausted_masks(), pending)
+        for first, mask in others:
+            kept[first] = kept.get(first, 0) | mask
+        return kept
+
+    async def _read_head(self) -> None:
+        """Expire messages from the start of the backlog, up to the first unexpired message."""
+        floor = self._host.cursor.floor
+        if self._host.backlog_messages == 0:
+            return
+        self._quiet_until_ms, self._unfinished = None, False
+        after = await self._log.before_ordinal(floor)
+        for turn in range(READS_PER_SCAN):
+            count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
+            entries = await self._log.read_stable(after, count, READ_BYTES)
+            if not entries or self._host.awaits_compacted:
+                self._quiet_until_ms = 0  # new messages may follow those in flight
+                break
+            if ttl_ms := self._host.policies.message_ttl_ms:
+                until_ms = self._clock.wall_ms() - ttl_ms
+                expired = (x.end_ordinal for x in entries if self._expiry.start_ms(x) <= until_ms)
+                self._host.dropping(max(expired, default=0))
+            in_flight = self._in_flight.masks()
+            for entry in entries:
+                if not self._expire_entry(entry, in_flight.get(entry.first_ordinal, 0)):
+                    self._seen_floor = self._host.cursor.floor
+                    return
+            after = entries[-1].position
+        else:
+            self._quiet_until_ms, self._unfinished = 0, True
+        self._seen_floor = self._host.cursor.floor
+
+    def _expire_entry(self, entry: StoredEntry, in_flight: int) -> bool:
+        """Expire the entry's messages whose time to live has passed.
+
+        Return False if the scan must stop. The scan stops at an unexpired message, or when too many
+        messages are waiting to be dead-lettered.
+        """
+        if not entry.present:
+            self._host.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
+        mask = entry.present & ~self._host.cursor.mask(entry.first_ordinal, entry.count)
+        if not mask:
+            return True
+        if self._expiry.full:
+            self._quiet_until_ms, self._unfinished = 0, True
+            return False
+        live = self._expiry.live(entry, mask & ~in_flight)
+        if not self._host.policies.dead_letter_expired:
+            live &= ~self._expiry.exhausted(entry)
+        kept = live | (mask & in_flight)
+        if kept:
+            self._wait_for(self._expiry.due_ms(entry, kept))
+        return not live
+
+    def _wait_for(self, due_ms: int | None) -> None:
+        """Make sure that the next scan happens no later than this time."""
+        if due_ms is not None and (self._quiet_until_ms is None or due_ms < self._quiet_until_ms):
+            self._quiet_until_ms = due_ms

@@ -1,0 +1,94 @@
+"""Counts the disconnected consumers that may reconnect.
+
+A consumer is expected back for `consumer_return_ms` after its connection broke. During that time,
+new consumers cannot change the subscription's filter or options. The number of consumers is stored
+in the state ledger, so that the topic's next owner also waits for these consumers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Protocol
+
+from broker.api.requests import SubscriptionKind
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.on_done import OnDone
+from broker.topic.state.state_records import ConsumersCounted, StateRecord
+from tenants.policies import TopicPolicies
+
+
+class ExpectedConsumersHost(Protocol):
+    """The members of `Subscription` that `ExpectedConsumers` uses."""
+
+    name: str
+    kind: SubscriptionKind
+    durable: bool
+    deleted: bool
+
+    @property
+    def consumers(self) -> list[ConsumerSession]: ...
+
+    @property
+    def policies(self) -> TopicPolicies: ...
+
+    def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
+
+
+class ExpectedConsumers:
+    def __init__(self, subscription: ExpectedConsumersHost) -> None:
+        self._subscription = subscription
+        self._timers: deque[asyncio.TimerHandle] = deque()
+        self._stored = ConsumersCounted(subscription.name, subscription.kind, 0)
+        self._storing: asyncio.Handle | None = None
+        self._closed = False
+
+    def __len__(self) -> int:
+        return len(self._timers)
+
+    def restore(self, record: ConsumersCounted) -> None:
+        self._subscription.kind, self._stored = record.kind, record
+
+    def loaded(self) -> None:
+        """Give the consumers of the topic's previous owner a grace period in which to reconnect."""
+        for _ in range(self._stored.consumers):
+            self.expect()
+
+    def expect(self) -> None:
+        """Start the grace period of one disconnected consumer."""
+        if wait_ms := self._subscription.policies.consumer_return_ms:
+            self._timers.append(asyncio.get_running_loop().call_later(wait_ms / 1000, self.settle))
+        self.store_soon()
+
+    def settle(self) -> None:
+        """Decrement the number of consumers that are expected to reconnect.
+
+        Call this when a consumer has reconnected or its grace period has ended.
+        """
+        if self._timers:
+            self._timers.popleft().cancel()
+        self.store_soon()
+
+    def store_soon(self) -> None:
+        """Schedule a write of the consumer count. Call this after a consumer has joined or left."""
+        if self._storing is None and self._subscription.durable and not self._closed:
+            self._storing = asyncio.get_running_loop().call_soon(self._store)
+
+    def snapshot(self) -> list[StateRecord]:
+        return [self._stored] if self._stored.consumers else []
+
+    def close(self) -> None:
+        self._closed = True
+        if self._storing is not None:
+            self._storing.cancel()
+        while self._timers:
+            self._timers.pop().cancel()
+
+    def _store(self) -> None:
+        self._storing = None
+        subscription = self._subscription
+        count = len(subscription.consumers) + len(self._timers)
+        record = ConsumersCounted(subscription.name, subscription.kind, count)
+        if record != self._stored and not subscription.deleted:
+            self._stored = record
+            subscription.write_state(record, lambda _error: None)

@@ -1,0 +1,37 @@
+"""A subscription's filter, which is stored with its cursor.
+
+A message that the filter rejects is acknowledged, so no consumer of the subscription can get it.
+All consumers must therefore use the same filter (see `agreement`). Rejected messages stay
+acknowledged if the filter changes later.
+"""
+
+from __future__ import annotations
+
+from broker.selector import MessageFilter, parse_filter
+from broker.topic.state.state_records import FilterSet, StateRecord
+from broker.topic.subscriptions.view import SubscriptionView
+
+
+class SubscriptionFilter:
+    """The stored text of a subscription's filter.
+
+    Dispatch uses the compiled filter from the consumer's request.
+    """
+
+    def __init__(self, subscription: SubscriptionView) -> None:
+        self._subscription = subscription
+        self.tags = ""
+        self.expression = ""
+
+    def compiled(self) -> MessageFilter | None:
+        """Parse the stored filter. Return None if there is none. Raises FilterSyntaxError."""
+        return parse_filter(self.tags, self.expression)
+
+    def restore(self, record: FilterSet) -> None:
+        self.tags, self.expression = record.tags, record.expression
+
+    def snapshot(self) -> list[StateRecord]:
+        """Return the filter's state record, or [] if there is no filter."""
+        if not self.tags and not self.expression:
+            return []
+        return [FilterSet(self._subscription.name, self.tags, self.expression)]

@@ -1,0 +1,62 @@
+"""A subscription's options for failed messages, which are stored with its cursor."""
+
+from __future__ import annotations
+
+from broker.api.requests import HoldFailedKeys, SubscriptionKind
+from broker.topic.state.state_records import OptionsSet, StateRecord
+from broker.topic.subscriptions.view import SubscriptionView
+from magnetar.errors import InvalidArgument, InvalidTopicName
+from magnetar.topic import TopicName
+
+
+def dead_letter_name(topic: str) -> TopicName:
+    """Parse the name of a dead-letter topic.
+
+    Raises InvalidArgument if it is invalid or not persistent.
+    """
+    try:
+        name = TopicName.parse(topic)
+    except InvalidTopicName as error:
+        raise InvalidArgument(f"invalid dead-letter topic: {error}") from error
+    if not name.persistent:
+        raise InvalidArgument(f"the dead-letter topic must be persistent, got {name.full}")
+    return name
+
+
+def holds(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
+    """Return whether a failed message blocks later messages with the same key."""
+    if hold is HoldFailedKeys.DEFAULT:
+        return kind is SubscriptionKind.KEY_SHARED
+    return hold is not HoldFailedKeys.PASS
+
+
+class SubscriptionOptions:
+    """A subscription's stored options. An empty `dead_letter_topic` selects the default topic."""
+
+    def __init__(self, subscription: SubscriptionView) -> None:
+        self._subscription = subscription
+        self.hold = HoldFailedKeys.DEFAULT
+        self.max_deliveries = 0
+        self.dead_letter_topic = ""
+        self.roles: tuple[str, ...] = ()
+
+    def _record(self) -> OptionsSet:
+        return OptionsSet(
+            self._subscription.name,
+            self.hold,
+            self.max_deliveries,
+            self.dead_letter_topic,
+            self.roles,
+        )
+
+    def restore(self, record: OptionsSet) -> None:
+        self.hold = HoldFailedKeys(record.hold_failed_keys)
+        self.max_deliveries = record.max_deliveries
+        self.dead_letter_topic = record.dead_letter_topic
+        self.roles = record.roles
+
+    def snapshot(self) -> list[StateRecord]:
+        """Return the options' state record, or [] if all options have their defaults."""
+        record = self._record()
+        is_default = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
+        return [] if is_default else [record]

@@ -1,0 +1,107 @@
+"""After a metadata restore, an operator finds the ledgers written since the backup (R19)."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from broker.service.administration.unclaimed import COMPACTED, MESSAGES
+from magnetar import Client
+from magnetar.admin.values import UnclaimedLedger
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
+from tests.chaos.traffic import read_log
+from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster
+from tests.metadata.backups import copy_of, restored
+
+LIMIT_S = 60.0
+
+
+async def publish(client: Client, topic: str, count: int) -> list[bytes]:
+    sent = [f"{topic} {number}".encode() for number in range(count)]
+    producer = await client.create_producer(topic, f"{topic}-app")
+    await (await producer.send_many(sent))
+    await producer.close()
+    return sent
+
+
+async def with_messages(client: Client, count: int, holds: str = MESSAGES) -> list[UnclaimedLedger]:
+    """Once bookies have found so many ledgers with messages."""
+    async with asyncio.timeout(LIMIT_S):
+        while True:
+            found = await client.admin.ledgers.unclaimed()
+            wanted = [one for one in found if one.holds == holds]
+            if len(wanted) == count:
+                return wanted
+            await asyncio.sleep(0.1)
+
+
+async def restore(cluster: EmbeddedCluster, backup: dict[str, bytes]) -> None:
+    """Stop everything, put the backup in place, start everything."""
+    for name in (*BROKERS, *BOOKIES):
+        await cluster._stop(name)
+    assert cluster.metadata is not None
+    await cluster.metadata.close()
+    cluster.metadata = await restored(backup)
+    for name in (*BOOKIES, *BROKERS):
+        await cluster.restart(name)
+
+
+async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path) -> None:
+    async with EmbeddedCluster(tmp_path) as cluster:
+        assert cluster.metadata is not None
+        async with Client(cluster.service_url) as client:
+            old = await publish(client, "old", 10)
+            backup = await copy_of(cluster.metadata.open_session())
+            salaries = await publish(client, "salaries", 20)
+            await publish(client, "patients", 30)
+
+        await restore(cluster, backup)
+
+        async with Client(cluster.service_url) as client:
+            ledgers = client.admin.ledgers
+            news = await publish(client, "news", 10)
+            first, second = await with_messages(client, 2)
+            assert (first.producer, second.producer) == ("salaries-app", "patients-app")
+            with pytest.raises(ResourceExists):
+                await ledgers.adopt([first.ledger_id], "news")
+            with pytest.raises(InvalidArgument, match=r"not consecutive.*into separate topics"):
+                await ledgers.adopt([first.ledger_id, second.ledger_id], "both")
+            await with_messages(client, 2)
+            assert await ledgers.adopt([first.ledger_id], "salaries") == 20
+            assert await ledgers.drop([second.ledger_id]) == 1
+            with pytest.raises(ResourceNotFound):
+                await ledgers.drop([second.ledger_id])
+            salaries += await publish(client, "salaries", 5)
+        assert await read_log(cluster.service_url, "salaries") == salaries
+        assert await read_log(cluster.service_url, "news") == news
+        assert await read_log(cluster.service_url, "old") == old
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("with_log", [False, True])
+async def test_compacted_messages_are_adopted(tmp_path: Path, with_log: bool) -> None:
+    async with EmbeddedCluster(tmp_path) as cluster:
+        assert cluster.metadata is not None
+        backup = await copy_of(cluster.metadata.open_session())
+        async with Client(cluster.service_url) as client, client.create_producer("t") as producer:
+            for key, value in ("a1", "b1", "a2"):
+                await producer.send(value.encode(), partition_key=key)
+            await client.admin.topics.compact("t")
+            async with asyncio.timeout(LIMIT_S):
+                while (await client.admin.topics.stats("t")).compaction.status != "SUCCESS":
+                    await asyncio.sleep(0.01)
+            await producer.send(b"2", partition_key="b")
+
+        await restore(cluster, backup)
+
+        async with Client(cluster.service_url) as client:
+            found = await with_messages(client, 1, COMPACTED)
+            found += await with_messages(client, 1) if with_log else []
+            adopted = await client.admin.ledgers.adopt([one.ledger_id for one in found], "t")
+            await (await client.create_producer("t")).send(b"1", partition_key="c")
+            view = await client.create_table_view("t")
+
+            assert adopted == 2 + with_log
+            assert dict(view) == {"a": b"2", "b": b"2" if with_log else b"1", "c": b"1"}

@@ -1,0 +1,271 @@
+"""The stored format of the records of the state ledger."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from broker.api.requests import SubscriptionKind
+from broker.api.transactions import ProducerEpoch, Status, TransactionInfo, Use
+from broker.features.groups.api import AssignedMember, Commit, MemberInfo, SubscribedTopic, Wanted
+from broker.features.mqtt import records as mqtt
+from broker.features.mqtt.store import MqttStore
+from broker.features.queues.records import LeasesChanged, QueueSet
+from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.topic.state import offset_records as offsets
+from broker.topic.state import transaction_records as transactions
+from broker.topic.state.cursor import FULL_CHUNK
+from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.priority_index import PrioritiesMarked
+from broker.topic.state.replication_records import (
+    AcknowledgementsHeld,
+    BacklogDropped,
+    LedgerOffset,
+    OriginsForgotten,
+    PeerCheck,
+    PeerCursor,
+    Progress,
+    Received,
+    RunsAdded,
+    RunsLost,
+    SubscriptionShared,
+    ValuesCompared,
+)
+from broker.topic.state.state_records import (
+    Acknowledged,
+    Checkpoint,
+    ConsumersCounted,
+    CursorReset,
+    FilterSet,
+    ForwardPlanned,
+    InputsAborted,
+    LogLength,
+    OptionsSet,
+    PlannedPart,
+    Redelivered,
+    RedeliveryCount,
+    ScheduleProgress,
+    ScheduleSourcesAdvanced,
+    SeeksCounted,
+    SourceProgress,
+    SourcesAdvanced,
+    SourcesForgotten,
+    StateRecord,
+    StoredBatch,
+    SubscriptionCreated,
+    SubscriptionDeleted,
+    Suspected,
+    TopicEpoch,
+    decode,
+    encode,
+)
+from ledger.position import Position
+from magnetar.errors import CorruptRecord
+
+GOLDEN = Path(__file__).parents[2] / "golden"
+EAST = OriginLedger("east/1700000000000", 2**40)
+INFO = TransactionInfo(2**62, "persistent://t/n/c", "é", 60_000, 2**41, "id", ProducerEpoch(7, 3))
+QUEUE = Queue("q", False, True, b"\x01aV", "c", "b", 2**50, QueueState.DELETING)
+MQTT_CHANGES = [
+    mqtt.Opened(1, "é", "role", 60, b"will", 5, 2**41),
+    mqtt.Subscribed(1, "a/#", 2, True, False, 300, 2**40),
+    mqtt.Queued(1, 2**40, 2, True, b"\0\0\1,", False, 7),
+    mqtt.Sent(1, 65_535),
+    mqtt.Released(1, 2),
+    mqtt.Acknowledged(1, 3),
+    mqtt.Received(1, 4, True),
+    mqtt.Lagging(1, True, 9),
+    mqtt.Unsubscribed(1, "a/#"),
+    mqtt.Ended(1),
+    mqtt.Retained("a", 8, b"message", 2**41),
+]
+RECORDS: dict[str, StateRecord] = {
+    "exchange_changed": Change(Exchange("é", "topic", True, False, True, b"\x01aV")),
+    "queue_changed": Change(QUEUE, is_removal=True),
+    "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
+    "leases_changed": LeasesChanged(has_leases=True),
+    "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
+    "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
+    "queue_unset": QueueSet(None),
+    "transaction_joined": transactions.TransactionJoined(INFO),
+    "ranges_written": transactions.RangesWritten(5, ((0, 3), (2**40, 2**40 + 1))),
+    "acknowledgements_pending": transactions.AcknowledgementsPending(
+        5, transactions.CursorId("s", 9, 2), (transactions.PendingEntry(1, 2, 3, 70, 2**69),), 4
+    ),
+    "offsets_pending": transactions.OffsetsPending(5, "g", (Commit("t", 1, 2, "é", 3),)),
+    "transaction_ended": transactions.TransactionEnded(5, Status.ABORTED),
+    "messages_released": transactions.MessagesReleased(5, 2**50, 2**41),
+    "transaction_begun": transactions.TransactionBegun(INFO),
+    "participants_added": transactions.ParticipantsAdded(5, ("a", "b")),
+    "priorities_marked": PrioritiesMarked(9, 2**40, 3, b"\x01\x80"),
+    "use_added": transactions.UseAdded(5, Use("t", "é")),
+    "transaction_decided": transactions.TransactionDecided(5, Status.COMMITTED),
+    "transaction_finished": transactions.TransactionFinished(5, Status.COMMITTED),
+    "producer_stored": transactions.ProducerStored(
+        "id", ProducerEpoch(7, 3), ProducerEpoch(7, 2), 100, 2**41, Status.ABORTED
+    ),
+    "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
+    "backlog_dropped": BacklogDropped("s", 300),
+    "ledger_offset": LedgerOffset(7, 9, 2**56),
+    "origins_forgotten": OriginsForgotten(((EAST, 300),)),
+    "runs_lost": RunsLost(True, 2**60, 2**100),
+    "values_compared": ValuesCompared("east/1", 3, 300, 2**41),
+    "checked_peer_cursor": PeerCursor(
+        "west",
+        Progress(9, Position(4, 2), 7),
+        True,
+        1,
+        3,
+        ((0, 2**90),),
+        PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",)),
+    ),
+    "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
+    "peer_cursor": PeerCursor("west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
+    "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
+    "shared_with_scope": SubscriptionShared("s", 5, 300, seek_scope=((EAST, 12),)),
+    "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
+    "subscription_created": SubscriptionCreated(
+        "bücher", SubscriptionKind.SHARED, 300, 1_700_000_000_000
+    ),
+    "subscription_deleted": SubscriptionDeleted("s"),
+    "acknowledged": Acknowledged("s", 5, ((0, 0b1010_0000), (7, 1 << 4095))),
+    "cursor_reset": CursorReset("s", 0),
+    "redelivered": Redelivered(
+        "s", (RedeliveryCount(9, 0b101, 2), RedeliveryCount(1 << 40, 1, 300))
+    ),
+    "failed": Redelivered(
+        "s",
+        (
+            RedeliveryCount(9, 0b101, 2, 1_700_000_000_000, 60_000, "größe", True),
+            RedeliveryCount(1 << 40, 1, 300),
+            RedeliveryCount(7, 1, 0, 5, 300, "größe"),
+        ),
+    ),
+    "consumers_counted": ConsumersCounted("größe", SubscriptionKind.KEY_SHARED, 300),
+    "inputs_aborted": InputsAborted("größe", ((3, 5), (2**40, 2**41)), 2**33),
+    "seeks_counted": SeeksCounted("größe", 300),
+    "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
+    "sources_advanced": SourcesAdvanced(
+        (
+            SourceProgress(
+                "p", False, 3, 41, 0, (StoredBatch(40, 41, 7, 0), StoredBatch(2, 2, 1, 9))
+            ),
+            SourceProgress("~1-1", True, 1, -1, 1_700_000_000_000, ()),
+        )
+    ),
+    "sources_with_details": SourcesAdvanced(
+        (
+            SourceProgress("p", False, 3, 41, 0, (StoredBatch(2, 41, 7, 0, 300),), 1000),
+            SourceProgress("~1-1", True, 1, 5, 0, (StoredBatch(0, 5, 7, 1),)),
+        )
+    ),
+    "sources_with_transactions": SourcesAdvanced(
+        (
+            SourceProgress(
+                "p",
+                False,
+                3,
+                4,
+                0,
+                (StoredBatch(2, 3, 7, 0, 2, 2**62), StoredBatch(4, 4, 7, 1, 1)),
+                8,
+            ),
+            SourceProgress("~1-1", True, 1, -1, 0, ()),
+        )
+    ),
+    "schedule_sources_with_details": ScheduleSourcesAdvanced(
+        (SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0, 2),)),)
+    ),
+    "sources_forgotten": SourcesForgotten(("~1-1", "~1-2")),
+    "options_set": OptionsSet("s", 2, 300, "persistent://public/default/größe"),
+    "options_with_roles": OptionsSet("s", 0, 3, "persistent://a/b/dead", ("app", "größe")),
+    "filter_set": FilterSet("s", "A || B", "größe > 1"),
+    "forward_planned": ForwardPlanned(
+        "s",
+        "persistent://public/default/orders-s-dead",
+        300,
+        (PlannedPart(7, 2, 9, 0b101), PlannedPart(1 << 40, 0, 1 << 41, 1 << 20)),
+    ),
+    "checkpoint": Checkpoint(-1, -1, 0, 0),
+    "schedule_progress": ScheduleProgress(7, 5, 1 << 40, 1_700_000_000_000, 12),
+    "schedule_progress_none": ScheduleProgress(-1, -1, 1, -1, -1),
+    "schedule_sources_advanced": ScheduleSourcesAdvanced(
+        (SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0),)),)
+    ),
+    "log_length": LogLength(7, 300, 1 << 33, 5, 1 << 40),
+    "topic_epoch": TopicEpoch(300, "führung", True),
+    "start_moved": offsets.StartMoved(1 << 40),
+    "time_marked": offsets.TimeMarked(300, 1_700_000_000_000),
+    "group_positioned": offsets.GroupPositioned("größe", -1, 7),
+    "group_stored": offsets.GroupStored(
+        "g",
+        "consumer",
+        "range",
+        3,
+        "m",
+        7,
+        (MemberInfo("m", "i", "c", "/h", 1, 2, {"range": b"\xff"}, b"a"),),
+    ),
+    "group_deleted": offsets.GroupDeleted("g"),
+    "offsets_committed": offsets.OffsetsCommitted(
+        "g", (Commit("t-partition-1", 5, 1 << 40, "é", 7, 9),)
+    ),
+    "offsets_mirrored": offsets.OffsetsMirrored(8),
+    "member_stored": offsets.MemberStored(
+        "g",
+        AssignedMember(
+            *("m", "i", "c", "/h", 9, -2, 4),
+            Wanted(("t",), "p.*", "range"),
+            {b"id": SubscribedTopic("t", 3)},
+            frozenset({(b"id", 0), (b"id", 2)}),
+            frozenset({(b"id", 1)}),
+        ),
+    ),
+    "member_removed": offsets.MemberRemoved("g", "m"),
+}
+
+
+@pytest.mark.parametrize("name", RECORDS)
+def test_golden_records_are_read_and_written_as_ever(name: str) -> None:
+    stored = bytes.fromhex((GOLDEN / f"{name}.v1.hex").read_text())
+
+    assert decode(stored) == RECORDS[name]
+    assert encode(RECORDS[name]) == stored or name == "acknowledged"  # zlib may pack otherwise
+
+
+def test_mqtt_changes_take_effect_only_with_their_last_part() -> None:
+    decoded = mqtt.changes_in(RECORDS["mqtt_changed"].data)
+    assert [*map(repr, decoded)] == [*map(repr, MQTT_CHANGES)]
+    lost, kept = (mqtt.Retained(name, 1, bytes(mqtt.PART_BYTES)) for name in ("lost", "kept"))
+    store = MqttStore()
+
+    for record in [mqtt.records_of(5, [lost])[0], *mqtt.records_of(2, [kept])]:
+        store.restore(record)
+
+    assert ([*store.retained.topics_for("#")], store.routed_ordinal) == ([kept], 2)
+
+
+def test_large_bitmaps_are_compressed() -> None:
+    every_third = FULL_CHUNK // 7
+    record = Acknowledged("s", 0, ((1, every_third), (2, FULL_CHUNK)))
+
+    stored = encode(record)
+
+    assert decode(stored) == record
+    assert len(stored) < 120
+
+
+@pytest.mark.parametrize("name", RECORDS)
+def test_damaged_records_are_refused(name: str) -> None:
+    stored = encode(RECORDS[name])
+    for damaged in (
+        b"",
+        stored[:1],
+        stored[:-1],
+        stored + b"\0",
+        b"\x02" + stored[1:],
+        stored[:1] + b"\xff" + stored[2:],
+    ):
+        with pytest.raises(CorruptRecord):
+            decode(damaged)
