@@ -1,7 +1,8 @@
 """The defects that the simulator must find, each as replacements of source text.
 
-R numbers are the rules of docs/protocol.md. The first ones are defects that BookKeeper had or
-its model checker found. Each of the others breaks a rule that prevents lost or duplicated data.
+The numbered rules are in docs/protocol.md and docs/feature_rules.md. The first mutants are defects
+that BookKeeper had or its model checker found. Each of the others breaks a rule that prevents lost
+or duplicated data.
 """
 
 from __future__ import annotations
