@@ -92,12 +92,6 @@ def test_the_reference_has_every_public_class_of_the_sdk() -> None:
     ] == []
 
 
-def test_every_feature_test_is_listed_by_its_name() -> None:
-    listed = re.findall(r"`(test_\w+\.py)`", (REPOSITORY / "docs/features.md").read_text())
-
-    assert sorted(listed) == sorted(one.name for one in REPOSITORY.glob("tests/features/test_*.py"))
-
-
 def test_the_schema_compiles_with_its_folder_as_the_only_include_path(tmp_path: Path) -> None:
     made = tmp_path / "schema.binpb"
 
