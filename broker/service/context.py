@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import NoReturn
 
 from broker.access.control import AccessControl
-from broker.api.transactions import Step, StepResult
 from broker.cluster.balance.peer import Connect, unreachable
 from broker.cluster.links.session import OpenLink
 from broker.cluster.ownership.ownership import Probe
-from broker.features.groups.api import MirroredOffset
+from broker.features.groups.offset_mirror import SendOffsets
+from broker.features.transactions.router import SendStep
 from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerSettings
 from broker.topic.forwarding.port import Forwarder, NoForwarder
@@ -24,13 +24,6 @@ from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRegistration
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
-
-SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
-"""Calls `OffsetMirror.receive` at another broker."""
-SendStep = Callable[
-    [BrokerRegistration, Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]
-]
-"""Calls `TransactionRouter.receive` at another broker."""
 
 
 def _cannot_link(address: str, *_callbacks: object) -> NoReturn:

@@ -45,8 +45,11 @@ from broker.features.groups.offset_mirror import OffsetMirror
 from broker.features.groups.offsets_topic import OffsetsTopic
 from broker.features.mqtt.context import MqttContext, MqttCounters
 from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.link_acceptor import accept_mqtt_link
 from broker.features.queues.context import QueueContext
+from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.exchanges.router import Router
+from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.transactions.context import TransactionContext
 from broker.features.transactions.router import Results, TransactionRouter
 from broker.schemas.registry import SchemaRegistry
@@ -273,13 +276,17 @@ class BrokerParts:
         self.transaction_router = TransactionRouter(
             self.leaders, context.send_step, context.settings.broker_id
         )
-        self.link_server = LinkServer(
-            self.locator, self.topic_lifecycle, self.directory, context.clock, self._common_level
+        self.link_server = LinkServer(self.locator, self.topic_lifecycle, self._common_level)
+        self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
+        self.link_server.register(
+            "namespace", QueueAcceptor(self.locator, self.topic_lifecycle).accept
         )
         self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect
         )
-        self.router: Router = Router(self.links, self.link_server)
+        self.router: Router = Router(
+            self.links, QueueLocator(self.link_server, self.directory, context.clock)
+        )
         self.mqtt_links: dict[str, MqttLink] = {}
         self.redrives = Redrives(
             self.locator, context.access, self.internal_topics, self.reauthorizer, context.clock

@@ -2,5 +2,5 @@
 
 - `link`: finds an owner, and keeps a stream to it.
 - `session`: the owner's end of a link. `link_pb2` has its frames.
-- `server`: opens the topic for another broker's link.
+- `server`: names the owner for a link, and passes incoming links to the features that registered.
 """

@@ -1,25 +1,16 @@
-"""Finds the owners for this broker's links, and opens the topics for those of any broker."""
+"""Finds the owners for this broker's links, and accepts the links of any broker."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
 
 from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
 from broker.cluster.links.link_pb2 import Open, Response
-from broker.cluster.links.session import Handler, Respond, Session
+from broker.cluster.links.session import Acceptor, Handler, LinkSession, Respond
 from broker.cluster.topic_locator import TopicLocator
-from broker.features.queues.coordinator import TopologySession
-from broker.features.queues.queue_session import QueueSession
-from broker.features.queues.records import decode_change
-from broker.features.queues.routing.names import queue_topic, topology_topic
-from broker.features.queues.routing.values import SUBSCRIPTION, Queue
-from broker.topic.topic import Topic
-from magnetar.abridge import quoted
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -27,27 +18,31 @@ from magnetar.errors import (
     ResourceExists,
     TopicNotFound,
 )
-from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.brokers import BrokerDirectory
 from metadata.levels import QUEUES
 
-DIRECTORY_LAG_S: Final = 1.0
-"""How long a broker that has just registered may be missing from another one's directory."""
 
-
-@dataclass(frozen=True, slots=True)
 class LinkServer:
-    locator: TopicLocator
-    lifecycle: TopicLifecycle
-    directory: BrokerDirectory
-    clock: Clock
-    level: Callable[[], int]
+    """Names the owner to which a link connects, and passes incoming links to their features."""
+
+    def __init__(
+        self, locator: TopicLocator, lifecycle: TopicLifecycle, level: Callable[[], int]
+    ) -> None:
+        self.locator = locator
+        self._lifecycle = lifecycle
+        self._level = level
+        self._acceptors: dict[str, Acceptor] = {}
+
+    def register(self, field: str, acceptor: Acceptor) -> None:
+        """Pass the links whose `Open` has a value in `field` to a feature's acceptor."""
+        if field in self._acceptors or field not in Open.DESCRIPTOR.fields_by_name:
+            raise ValueError(f"{field!r} is not an unused field of Open; add one to link.proto")
+        self._acceptors[field] = acceptor
 
     async def owner_of(self, name: TopicName, unreachable: str, *, create: bool) -> str:
         """Return the owner's address, or "" for this broker. It may take the topic over."""
         self.locator.membership.check_serving()
-        if self.level() < QUEUES:
+        if self._level() < QUEUES:
             raise NotSupported(
                 "a broker runs a release without queues and MQTT; wait until ten minutes after"
                 " all brokers were upgraded"
@@ -58,7 +53,7 @@ class LinkServer:
         except TopicNotFound:
             if not create:
                 raise
-            await self.lifecycle.resume_deletion(name)
+            await self._lifecycle.resume_deletion(name)
             with suppress(ResourceExists):
                 await self.locator.catalog.create_topic(name)
             try:
@@ -72,21 +67,11 @@ class LinkServer:
             )
         return "" if found.here else found.owner_address
 
-    async def keeper_of(self, queue: Queue) -> str:
-        """Return the address of the broker that has a queue in memory. Raises TopicNotFound."""
-        for wait_s in (0, DIRECTORY_LAG_S):
-            await self.clock.sleep(wait_s)
-            if queue.incarnation == self.locator.membership.me().incarnation:
-                return ""
-            for broker in self.directory.all():
-                if broker.incarnation == queue.incarnation:
-                    return str(broker.address)
-        raise TopicNotFound(f"temporary queue {quoted(queue.name)} has ended with its broker")
+    def accept(self, respond: Respond) -> LinkSession:
+        """Start the owner's end of a stream. Its first request must be an `Open`."""
+        return LinkSession(respond, self._open)
 
-    def accept(self, respond: Respond) -> Session:
-        return Session(respond, self._open)
-
-    def accept_own(self, respond: Respond) -> Session:
+    def accept_own(self, respond: Respond) -> LinkSession:
         """Accept a link of this broker. It gets the responses in a later turn, as another would."""
 
         def respond_soon(response: Response) -> None:
@@ -94,33 +79,9 @@ class LinkServer:
 
         return self.accept(respond_soon)
 
-    async def _open(self, request: Open, session: Session) -> Handler:
+    async def _open(self, request: Open, session: LinkSession) -> Handler:
         self.locator.membership.check_serving()
-        if request.mqtt_topic:
-            topic = await self.locator.open(TopicName.parse(request.mqtt_topic), must_exist=True)
-            return await topic.open_mqtt().accept(session)
-        if not request.queue:
-            topic = await self.locator.open(topology_topic(request.namespace), must_exist=True)
-            return TopologySession(topic.queues.open_coordinator(), session)
-        queue = decode_change(request.queue).item
-        assert isinstance(queue, Queue)
-        if queue.incarnation not in ("", self.locator.membership.me().incarnation):
-            raise TopicNotFound(f"temporary queue {quoted(queue.name)} has ended with its broker")
-        is_new = request.create and bool(queue.incarnation)
-        topic = await self.locator.open(
-            queue_topic(request.namespace, queue), must_exist=not is_new
-        )
-        if request.create:
-            await topic.queues.create_queue(queue)
-        owned = topic.queues.open_queue(queue)
-        return QueueSession(owned, session, request.producer_name, partial(self._destroy, topic))
-
-    async def _destroy(self, topic: Topic) -> None:
-        topic.refuse_if_closing()
-        if topic.memory is not None:
-            await topic.delete_subscription(SUBSCRIPTION)
-            topic.abandon()
-        elif topic.queues.may_delete_topic:
-            await self.lifecycle.delete(topic.name, force=True)
-        else:
-            await topic.delete_subscription(SUBSCRIPTION)
+        for field, acceptor in self._acceptors.items():
+            if getattr(request, field):
+                return await acceptor(request, session)
+        raise NotSupported("the topic's owner does not know this kind of link; upgrade it")

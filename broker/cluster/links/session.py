@@ -38,6 +38,8 @@ class Stream(Protocol):
     def close(self) -> None: ...
 
 
+Acceptor = Callable[[Open, "LinkSession"], Awaitable[Handler]]
+"""Opens the topic that a new stream asks for, and returns the handler of the stream's requests."""
 OpenLink = Callable[[str, Respond, OnEnded], Stream]
 """Opens a stream to the broker at an address. The last argument is called if it breaks."""
 
@@ -46,12 +48,10 @@ def failure(error: MagnetarError, request_id: int = 0) -> Response:
     return Response(id=request_id, error=to_error(error).SerializeToString())
 
 
-class Session:
+class LinkSession:
     """A `Stream`. Credit and the other broker's limits bound its queue of requests."""
 
-    def __init__(
-        self, respond: Respond, open_handler: Callable[[Open, Session], Awaitable[Handler]]
-    ) -> None:
+    def __init__(self, respond: Respond, open_handler: Acceptor) -> None:
         self._respond = respond
         self._open_handler = open_handler
         self._handler: Handler | None = None

@@ -20,7 +20,6 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.features.groups.api import Commit, MirroredOffset
 from broker.features.groups.coordinator import Coordinator
 from broker.features.groups.offsets_topic import OffsetsTopic
-from broker.service.context import SendOffsets
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.runtime.clock import Clock
@@ -31,6 +30,8 @@ INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
 OFFSETS_PER_CALL: Final = 200
 
+SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
+"""Calls `OffsetMirror.receive` at another broker."""
 Receive = Callable[[Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
 GroupCommit = tuple[str, Commit]
 

@@ -7,6 +7,7 @@ reasons.
 
 - `reasons`: MQTT 5's reason codes. `events_pb2` has what brokers send to the owner, and get back.
 - `context`: what these classes need from their topic and their broker.
+- `link`: carries the events of a broker's clients to the owner. `link_acceptor` accepts it there.
 - `coordinator`: connects the parts, and serves the link of each broker.
 - `clients`: connections, takeovers, wills and the expiry of sessions.
 - `subscribing`: subscriptions, shared ones included.

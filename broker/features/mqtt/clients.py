@@ -16,10 +16,10 @@ from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Connect, Event, Message
 from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.reasons import Reason, Refusal, reason_of
 from broker.features.mqtt.records import Opened, Received
-from broker.features.mqtt.store import MqttStore, Session, retained_size
+from broker.features.mqtt.store import MqttSession, MqttStore, retained_size
 from broker.features.mqtt.subscribing import Subscribing
 from broker.topic.on_done import OnDone
 from magnetar.abridge import quoted
@@ -36,7 +36,7 @@ class _Busy:
     messages: int = 0
     repeats: dict[int, list[OnDone]] = field(default_factory=dict)
     """The packet ids of those with QoS 2, each with the responses to its repeats."""
-    waiting: deque[tuple[Connection, Event]] = field(default_factory=deque)
+    waiting: deque[tuple[RemoteConnection, Event]] = field(default_factory=deque)
 
 
 class Clients:
@@ -61,7 +61,7 @@ class Clients:
         self._commit = commit
         self.subscribing = Subscribing(store, context, journal, delivery)
         self._busy: dict[str, _Busy] = {}
-        self._timers: dict[Session, asyncio.TimerHandle] = {}
+        self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
         self._reserved: Counter[str] = Counter()
         self._reserved_bytes = 0
 
@@ -83,7 +83,7 @@ class Clients:
         for timer in self._timers.values():
             timer.cancel()
 
-    def handle(self, connection: Connection, event: Event) -> None:
+    def handle(self, connection: RemoteConnection, event: Event) -> None:
         kind, session = event.kind, connection.session
         if session is None and kind != Event.CONNECT:
             if kind == Event.DISCONNECT and (busy := self._busy.get(connection.client_id)):
@@ -110,7 +110,7 @@ class Clients:
 
     # --- connections
 
-    def _connect(self, connection: Connection, event: Event) -> None:
+    def _connect(self, connection: RemoteConnection, event: Event) -> None:
         wanted, store = event.connect, self._store
         if (refusal := self._refusal(wanted)) is not None:
             self._journal.send(
@@ -171,7 +171,7 @@ class Clients:
                 )
         return None
 
-    def _disconnect(self, session: Session, event: Event) -> None:
+    def _disconnect(self, session: MqttSession, event: Event) -> None:
         opened = session.opened
         if event.reason == Reason.SUCCESS:
             opened = opened._replace(will=b"")
@@ -182,17 +182,17 @@ class Clients:
         self._set_offline(session, opened)
         self._check_deadlines(session)
 
-    def _set_offline(self, session: Session, opened: Opened) -> None:
+    def _set_offline(self, session: MqttSession, opened: Opened) -> None:
         self._delivery.detach(session)
         self._journal.change(opened._replace(offline_ms=self._clock.wall_ms()))
 
     # --- wills and expiry
 
-    def _cancel_timer(self, session: Session) -> None:
+    def _cancel_timer(self, session: MqttSession) -> None:
         if (timer := self._timers.pop(session, None)) is not None:
             timer.cancel()
 
-    def _check_deadlines(self, session: Session) -> None:
+    def _check_deadlines(self, session: MqttSession) -> None:
         """Publish the will of an offline session or end the session, now or when it is time."""
         self._cancel_timer(session)
         opened = session.opened
@@ -212,11 +212,11 @@ class Clients:
             self._counters.expired_sessions += session.is_persistent
             self.subscribing.end(session)
 
-    def _on_timer(self, session: Session) -> None:
+    def _on_timer(self, session: MqttSession) -> None:
         self._check_deadlines(session)
         self._commit()
 
-    def _will_stored(self, session: Session, error: MagnetarError | None) -> None:
+    def _will_stored(self, session: MqttSession, error: MagnetarError | None) -> None:
         if error is not None:
             client_id = quoted(session.opened.client_id)
             _log.warning("the will of MQTT client %s was refused: %s", client_id, error)
@@ -226,7 +226,7 @@ class Clients:
 
     # --- publishing
 
-    def _publish(self, connection: Connection, session: Session, event: Event) -> None:
+    def _publish(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
         message = event.message
         respond = partial(self._published, connection, session, event)
         if message.qos == 2:
@@ -271,7 +271,7 @@ class Clients:
             " mqtt.retained_bytes); remove some with empty messages",
         )
 
-    def _store_message(self, session: Session, message: Message, on_done: OnDone) -> None:
+    def _store_message(self, session: MqttSession, message: Message, on_done: OnDone) -> None:
         client_id, message.session = session.opened.client_id, session.id
         if (busy := self._busy.get(client_id)) is None:
             busy = self._busy[client_id] = _Busy()
@@ -297,7 +297,11 @@ class Clients:
         self._intake.add(message, routed)
 
     def _published(
-        self, connection: Connection, session: Session, event: Event, error: MagnetarError | None
+        self,
+        connection: RemoteConnection,
+        session: MqttSession,
+        event: Event,
+        error: MagnetarError | None,
     ) -> None:
         kind = Event.PUBREC if event.message.qos == 2 else Event.PUBACK
         fields = {"kind": kind, "packet_id": event.packet_id, "credit_bytes": event.credit_bytes}
@@ -307,7 +311,7 @@ class Clients:
             reason, problem = reason_of(error), str(error)
             self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
 
-    def _complete(self, connection: Connection, session: Session, event: Event) -> None:
+    def _complete(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
         packet_id, reason = event.packet_id, Reason.PACKET_ID_NOT_FOUND
         if packet_id in session.received:
             reason = Reason.SUCCESS

@@ -8,13 +8,13 @@ from collections.abc import Coroutine
 from typing import Final, NoReturn
 
 from broker.cluster.links.link_pb2 import Request, Response
-from broker.cluster.links.session import Session as LinkSession
+from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.clients import Clients
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Event, Events
 from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.routing import Routing
 from broker.features.mqtt.store import MqttStore
@@ -163,7 +163,7 @@ class BrokerLink:
     def __init__(self, coordinator: MqttCoordinator, link: LinkSession) -> None:
         self._coordinator = coordinator
         self._link = link
-        self._connections: dict[int, Connection] = {}
+        self._connections: dict[int, RemoteConnection] = {}
 
     async def handle(self, request: Request) -> Response:
         await self._coordinator.intake.until_room()
@@ -171,7 +171,7 @@ class BrokerLink:
         for event in Events.FromString(request.mqtt_events).events:
             number, kind = event.connection, event.kind
             if kind == Event.CONNECT:
-                connections[number] = Connection(self._send, number, event.connect.client_id)
+                connections[number] = RemoteConnection(self._send, number, event.connect.client_id)
             handle(
                 connections.pop(number) if kind == Event.DISCONNECT else connections[number], event
             )

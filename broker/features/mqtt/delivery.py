@@ -8,11 +8,11 @@ from typing import Final
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.events_pb2 import Event, Message
-from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent
-from broker.features.mqtt.store import GROUP_PREFIX, MqttStore, Session
+from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from magnetar.concurrency.waiters import Waiters
 from magnetar.mqtt_filters import SHARE_PREFIX
 
@@ -36,32 +36,32 @@ class Delivery:
         self._clock = context.clock
         self._counters = context.counters
         self._journal = journal
-        self.online: dict[Session, Connection] = {}
-        self._changed: dict[Session, None] = {}
+        self.online: dict[MqttSession, RemoteConnection] = {}
+        self._changed: dict[MqttSession, None] = {}
         self._cache: OrderedDict[int, tuple[Stored | None, int]] = OrderedDict()
         self._cached_bytes = 0
-        self.needs_log: dict[Session, None] = {}
+        self.needs_log: dict[MqttSession, None] = {}
         """The sessions whose next message is not cached, or is not queued because they lag."""
         self.log_needed = Waiters()
 
-    def is_online(self, session: Session) -> bool:
+    def is_online(self, session: MqttSession) -> bool:
         if session in self.online:
             return True
         members = self._store.members.get(session.share, ())
         return any(one in self.online for one in members)
 
-    def attach(self, connection: Connection, session: Session) -> None:
+    def attach(self, connection: RemoteConnection, session: MqttSession) -> None:
         connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
         self.online[session] = connection
         self.wake(session)
 
-    def detach(self, session: Session) -> None:
+    def detach(self, session: MqttSession) -> None:
         self.online.pop(session).session = None
 
-    def wake(self, session: Session) -> None:
+    def wake(self, session: MqttSession) -> None:
         self._changed[session] = None
 
-    def queue(self, session: Session, queued: Queued) -> None:
+    def queue(self, session: MqttSession, queued: Queued) -> None:
         self._journal.change(queued, session.keeps(queued))
         self._changed[session] = None
 
@@ -79,7 +79,7 @@ class Delivery:
         self._cache.clear()
         self._cached_bytes = 0
 
-    def missing(self, session: Session) -> list[int]:
+    def missing(self, session: MqttSession) -> list[int]:
         """Return the ordinals that an online session needs next, and that are not cached."""
         if (connection := self.online.get(session)) is None:
             return []
@@ -106,7 +106,7 @@ class Delivery:
     # --- sending
 
     def flush(self) -> None:
-        changed, self._changed, groups = self._changed, {}, dict[Session, None]()
+        changed, self._changed, groups = self._changed, {}, dict[MqttSession, None]()
         for session in changed:
             if (connection := self.online.get(session)) is not None:
                 if self._drain(connection, session) and self._store.members:
@@ -116,15 +116,15 @@ class Delivery:
         for group in groups:
             self._share_out(group)
 
-    def _groups(self, session: Session) -> list[Session]:
+    def _groups(self, session: MqttSession) -> list[MqttSession]:
         shared = (one for one in session.subscriptions if one.startswith(SHARE_PREFIX))
         return [self._store.by_client[GROUP_PREFIX + one] for one in shared]
 
-    def _needs_log(self, session: Session) -> None:
+    def _needs_log(self, session: MqttSession) -> None:
         self.needs_log[session] = None
         self.log_needed.wake()
 
-    def _drain(self, connection: Connection, session: Session) -> bool:
+    def _drain(self, connection: RemoteConnection, session: MqttSession) -> bool:
         """Send what the connection can take. Return whether it could take more."""
         try:
             while connection.unread_bytes < WINDOW_BYTES:
@@ -147,7 +147,7 @@ class Delivery:
             self._needs_log(session)
         return False
 
-    def _send_next(self, connection: Connection, session: Session) -> None:
+    def _send_next(self, connection: RemoteConnection, session: MqttSession) -> None:
         queued, packet_id = session.queue[0], 0
         stored = self._content(queued)
         if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
@@ -161,7 +161,7 @@ class Delivery:
         if stored is not None:
             self._publish(connection, queued, stored, packet_id)
 
-    def _resend(self, connection: Connection, session: Session, packet_id: int) -> None:
+    def _resend(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> None:
         queued = session.in_flight[packet_id]
         stored = queued and self._content(queued)
         del connection.resend[packet_id]
@@ -173,7 +173,7 @@ class Delivery:
             self._release(connection, session, packet_id)
 
     def _publish(
-        self, connection: Connection, queued: Queued, stored: Stored, packet_id: int
+        self, connection: RemoteConnection, queued: Queued, stored: Stored, packet_id: int
     ) -> Event:
         size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
@@ -191,7 +191,7 @@ class Delivery:
             message.ttl_ms = max(stored.expires_ms - self._clock.wall_ms(), 1)
         return event
 
-    def _share_out(self, group: Session) -> None:
+    def _share_out(self, group: MqttSession) -> None:
         """Give a shared subscription's messages in turn to the members that can take one now."""
         members = self._store.members.get(group.share, {})
         ready = deque(one for one in members if one in self.online)
@@ -219,7 +219,7 @@ class Delivery:
 
     # --- acknowledgements
 
-    def acknowledge(self, connection: Connection, session: Session, event: Event) -> None:
+    def acknowledge(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
         """Handle PUBACK, PUBREC or PUBCOMP."""
         packet_id, is_known = event.packet_id, event.packet_id in session.in_flight
         if event.kind == Event.PUBREC and event.reason < Reason.UNSPECIFIED_ERROR:
@@ -238,7 +238,7 @@ class Delivery:
         connection.resend.pop(packet_id, None)
         self._changed[session] = None
 
-    def _release(self, connection: Connection, session: Session, packet_id: int) -> None:
+    def _release(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> None:
         is_kept = session.keeps(session.in_flight[packet_id])
         self._journal.change(Released(session.id, packet_id), is_kept)
         self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)

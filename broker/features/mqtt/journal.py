@@ -10,7 +10,7 @@ from typing import Any
 from broker.features.mqtt.context import MqttHost
 from broker.features.mqtt.events_pb2 import Event, Events
 from broker.features.mqtt.records import MqttChange, records_of
-from broker.features.mqtt.store import MqttStore, Session
+from broker.features.mqtt.store import MqttSession, MqttStore
 from magnetar.errors import MagnetarError
 
 Send = Callable[[Events], None]
@@ -18,7 +18,7 @@ Send = Callable[[Events], None]
 _Outgoing = defaultdict[Send, Events]
 
 
-class Connection:
+class RemoteConnection:
     """A client's connection at any broker."""
 
     __slots__ = ("client_id", "id", "max_in_flight", "resend", "send", "session", "unread_bytes")
@@ -27,7 +27,7 @@ class Connection:
         self.send = send
         self.id = number
         self.client_id = client_id
-        self.session: Session | None = None
+        self.session: MqttSession | None = None
         """Set from the acceptance of the connection until its end."""
         self.max_in_flight = self.unread_bytes = 0
         self.resend: dict[int, None] = {}
@@ -51,11 +51,11 @@ class Journal:
         if is_durable:
             self._changes.append(change)
 
-    def send(self, connection: Connection, **fields: Any) -> Event:
+    def send(self, connection: RemoteConnection, **fields: Any) -> Event:
         """Send an event once the changes up to the next commit are durable."""
         return self._after_changes[connection.send].events.add(connection=connection.id, **fields)
 
-    def send_at_once(self, connection: Connection, **fields: Any) -> None:
+    def send_at_once(self, connection: RemoteConnection, **fields: Any) -> None:
         """Send an event that depends only on the log."""
         self._at_once[connection.send].events.add(connection=connection.id, **fields)
 

@@ -19,7 +19,7 @@ from broker.features.mqtt.intake import PRODUCER_PREFIX
 from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.messages import Stored, heading_at, with_content
 from broker.features.mqtt.records import Lagging, Queued, Received, Retained
-from broker.features.mqtt.store import MqttStore, Session, Subscribers
+from broker.features.mqtt.store import MqttSession, MqttStore, Subscribers
 from broker.features.mqtt.topic_tree import TopicTree
 from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, parse_prefix
@@ -144,14 +144,14 @@ class Routing:
         if is_wanted_now:
             self._delivery.cache(found.ordinal, stored or found.stored())
 
-    def _is_full(self, session: Session) -> bool:
+    def _is_full(self, session: MqttSession) -> bool:
         if self._store.queued_messages >= self._limits.queued_per_topic:
             return len(session.queue) >= min(MIN_QUEUED, self._limits.queued_per_session)
         return len(session.queue) >= self._limits.queued_per_session
 
     # --- older messages
 
-    async def catch_up(self, session: Session) -> None:
+    async def catch_up(self, session: MqttSession) -> None:
         """Match some of the messages that a lagging session has missed. The caller commits."""
         if (first := session.lagging_from) is None:
             return
@@ -212,9 +212,9 @@ def _memory_of(entries: list[Fetched]) -> int:
     return sum(len(one.entry.body) + ENTRY_OVERHEAD_BYTES for one in entries)
 
 
-def _matches(subscribers: TopicTree[Subscribers], found: _Found) -> dict[Session, Queued]:
+def _matches(subscribers: TopicTree[Subscribers], found: _Found) -> dict[MqttSession, Queued]:
     """Return one copy per session, with the highest QoS of its matching subscriptions."""
-    heading, ordinal, copies = found.heading, found.ordinal, dict[Session, Queued]()
+    heading, ordinal, copies = found.heading, found.ordinal, dict[MqttSession, Queued]()
     publisher, qos, retain = heading.session if found.is_local else 0, heading.qos, heading.retain
     for of_filter in subscribers.filters_for(heading.topic):
         for session, one in of_filter.items():

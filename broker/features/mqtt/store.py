@@ -32,10 +32,10 @@ GROUP_PREFIX: Final = "\0"
 RETAINED_OVERHEAD_BYTES: Final = 300
 """About the memory of one level of a retained message's topic."""
 
-Subscribers = dict["Session", Subscribed]
+Subscribers = dict["MqttSession", Subscribed]
 
 
-class Session:
+class MqttSession:
     __slots__ = (
         "id",
         "in_flight",
@@ -104,12 +104,12 @@ def retained_size(topic: str, message_bytes: int) -> int:
 
 
 class MqttStore:
-    """It also holds the messages that are never written; see `Session.keeps`."""
+    """It also holds the messages that are never written; see `MqttSession.keeps`."""
 
     def __init__(self, routed_ordinal: int = 0) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal
-        self.sessions: dict[int, Session] = {}
-        self.by_client: dict[str, Session] = {}
+        self.sessions: dict[int, MqttSession] = {}
+        self.by_client: dict[str, MqttSession] = {}
         self.subscribers: TopicTree[Subscribers] = TopicTree()
         self.members: dict[str, Subscribers] = {}
         """The members of each shared subscription. Only its own session is in `subscribers`."""
@@ -141,10 +141,10 @@ class MqttStore:
         elif (session := self.sessions.get(change.session)) is not None:
             self._apply_to(session, change)
         elif isinstance(change, Opened):
-            self.sessions[change.session] = self.by_client[change.client_id] = Session(change)
+            self.sessions[change.session] = self.by_client[change.client_id] = MqttSession(change)
             self.last_session_id = max(self.last_session_id, change.session)
 
-    def _apply_to(self, session: Session, change: MqttChange) -> None:
+    def _apply_to(self, session: MqttSession, change: MqttChange) -> None:
         match change:
             case Queued():
                 session.queue.append(change)
@@ -176,7 +176,7 @@ class MqttStore:
                 self.queued_messages -= len(session.queue)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
 
-    def _subscribe(self, session: Session, change: Subscribed) -> None:
+    def _subscribe(self, session: MqttSession, change: Subscribed) -> None:
         session.subscriptions[change.filter] = change
         if change.filter.startswith(SHARE_PREFIX) and not session.share:
             self.members.setdefault(change.filter, {})[session] = change
@@ -185,7 +185,7 @@ class MqttStore:
         else:
             subscribers[session] = change
 
-    def _unsubscribe(self, session: Session, topic_filter: str) -> None:
+    def _unsubscribe(self, session: MqttSession, topic_filter: str) -> None:
         del session.subscriptions[topic_filter]
         if topic_filter.startswith(SHARE_PREFIX) and not session.share:
             del self.members[topic_filter][session]

@@ -7,11 +7,11 @@ from typing import Final
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Event, Filter, Message
-from broker.features.mqtt.journal import Connection, Journal
+from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.records import Ended, Opened, Queued, Retained, Subscribed, Unsubscribed
-from broker.features.mqtt.store import GROUP_PREFIX, MqttStore, Session
+from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share
 
 ALWAYS: Final = 0
@@ -29,7 +29,7 @@ class Subscribing:
         self._journal = journal
         self._delivery = delivery
 
-    def handle(self, connection: Connection, session: Session, request: Event) -> None:
+    def handle(self, connection: RemoteConnection, session: MqttSession, request: Event) -> None:
         """Handle SUBSCRIBE or UNSUBSCRIBE."""
         is_adding = request.kind == Event.SUBSCRIBE
         response = self._journal.send(
@@ -43,7 +43,7 @@ class Subscribing:
             response.filters.add(reason=reason)
         self._delivery.wake(session)
 
-    def _add(self, session: Session, wanted: Filter) -> int:
+    def _add(self, session: MqttSession, wanted: Filter) -> int:
         """Return the granted QoS, or the reason of a refusal."""
         store, limits, name = self._store, self._limits, wanted.filter
         known, is_shared = session.subscriptions.get(name), name.startswith(SHARE_PREFIX)
@@ -79,7 +79,7 @@ class Subscribing:
             self._delivery.queue(session, copy)
         return wanted.qos
 
-    def _remove(self, session: Session, wanted: Filter) -> int:
+    def _remove(self, session: MqttSession, wanted: Filter) -> int:
         if wanted.filter not in session.subscriptions:
             return Reason.NO_SUBSCRIPTION_EXISTED
         self._journal.change(Unsubscribed(session.id, wanted.filter), session.is_persistent)
@@ -92,7 +92,7 @@ class Subscribing:
         if group is not None and share not in self._store.members:
             self._journal.change(Ended(group.id))
 
-    def end(self, session: Session) -> None:
+    def end(self, session: MqttSession) -> None:
         """End a session. Its shared subscriptions get back what another member may take."""
         filters = [*session.subscriptions]
         sent = [one for one in session.in_flight.values() if one and one.qos == 1]

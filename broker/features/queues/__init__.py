@@ -5,7 +5,7 @@ reach it through a *link*, which is a stream between their broker and the owner.
 docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 
 - `context`: what these classes need from their topic and their broker.
-- `session`: the owner's end of a link. `link_pb2` has its frames.
+- `link_acceptor`: opens the queue or the topology that a link asks for.
 - `coordinator`: changes a namespace's topology, and keeps the brokers' copies up to date.
 - `leases`: the brokers that have such a copy.
 - `owned_queue`: a queue's rules, consumers and timers.

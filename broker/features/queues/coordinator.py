@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from broker.cluster.links.link_pb2 import Conditions, Request, Response, Update
-from broker.cluster.links.session import Later, Session
+from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.leases import Leases
 from broker.features.queues.records import QueueStore, decode_change
@@ -278,7 +278,7 @@ class TopologyCoordinator:
 class TopologySession:
     """Serves one broker's link to a coordinator."""
 
-    def __init__(self, coordinator: TopologyCoordinator, session: Session) -> None:
+    def __init__(self, coordinator: TopologyCoordinator, session: LinkSession) -> None:
         self._coordinator = coordinator
         self._leases = coordinator.leases
         self._lease = self._leases.add(session)

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 
 from broker.cluster.links.link_pb2 import Response
-from broker.cluster.links.session import Session
+from broker.cluster.links.session import LinkSession
 from broker.features.queues.records import LeasesChanged, QueueRecord, QueueStore, encode_change
 from broker.features.queues.routing.values import Change
 from broker.topic.on_done import OnDone, done
@@ -30,7 +30,7 @@ CHANGES_PER_RESPONSE: Final = 100
 
 @dataclass(eq=False, slots=True)
 class Lease:
-    session: Session
+    session: LinkSession
     version: int
     end_s: float = 0.0
     is_released: bool = False
@@ -54,7 +54,7 @@ class Leases:
     def __bool__(self) -> bool:
         return bool(self._leases)
 
-    def add(self, session: Session) -> Lease:
+    def add(self, session: LinkSession) -> Lease:
         lease = Lease(session, self._version)
         self._leases[lease] = None
         return lease

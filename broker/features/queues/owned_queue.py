@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from broker.cluster.links.link_pb2 import Conditions
-from broker.cluster.links.session import Session
+from broker.cluster.links.session import LinkSession
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.queues.length import QueueLength
@@ -65,7 +65,7 @@ class OwnedQueue:
         self.dead_letters = ExchangeDeadLetters(
             host, subscription, self._namespace, self.queue, context
         )
-        self.sessions: dict[Session, None] = {}
+        self.sessions: dict[LinkSession, None] = {}
         self.linked_sessions = 0
         """How many of the subscription's consumers belong to links."""
         self._consumers: dict[LinkedConsumer, None] = {}

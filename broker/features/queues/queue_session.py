@@ -17,7 +17,7 @@ from broker.api.requests import (
     SubscriptionKind,
 )
 from broker.cluster.links import link_pb2 as pb
-from broker.cluster.links.session import Later, Session
+from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.context import future_of
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
 from broker.features.queues.routing.deaths import Reason
@@ -48,7 +48,7 @@ class QueueSession:
     def __init__(
         self,
         queue: OwnedQueue,
-        session: Session,
+        session: LinkSession,
         producer_name: str,
         destroy: Callable[[], Awaitable[None]],
     ) -> None:

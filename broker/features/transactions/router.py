@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -12,7 +12,6 @@ from broker.api.internal_topics import GROUP_TOPICS
 from broker.api.requests import SYSTEM
 from broker.api.transactions import Action, Status, Step, StepResult
 from broker.cluster.leaders import Leaders
-from broker.service.context import SendStep
 from magnetar.concurrency.together import all_done
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.topic import TopicName
@@ -23,6 +22,10 @@ TIMEOUT_S: Final = 5.0
 MAX_CONCURRENT: Final = 128
 
 Results = dict[str, StepResult | MagnetarError]
+SendStep = Callable[
+    [BrokerRegistration, Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]
+]
+"""Calls `TransactionRouter.receive` at another broker."""
 
 
 class TransactionRouter:

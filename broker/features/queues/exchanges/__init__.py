@@ -6,10 +6,9 @@
 A link outlives its stream. It finds the next owner, and repeats what that has not confirmed.
 
 - `router`: a broker's followers and links.
-- `link`: finds an owner, and keeps a stream to it.
+- `queue_locator`: finds the broker to which a link connects.
 - `follower`: a leased copy of a namespace's topology.
 - `queue_link`: the link to one queue.
 - `appender`: collects the messages for one queue in batches.
 - `receiver`: the consumers of one queue, and the messages that they hold.
-- `link_server`: opens the topic for another broker's link.
 """

@@ -6,7 +6,6 @@ import logging
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Protocol
 
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
@@ -14,26 +13,19 @@ from broker.features.queues.context import RoutingCounters
 from broker.features.queues.exchanges.appender import QueueDeleted
 from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
+from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.routing.message import Message
-from broker.features.queues.routing.names import queue_topic, topology_topic
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
 from broker.topic.on_done import OnDone
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
-from magnetar.topic import TopicName
 
 _log = logging.getLogger(__name__)
 
 
-class Locator(Protocol):
-    async def owner_of(self, name: TopicName, unreachable: str, *, create: bool) -> str: ...
-
-    async def keeper_of(self, queue: Queue) -> str: ...
-
-
 class Router:
-    def __init__(self, context: LinkContext, locator: Locator) -> None:
+    def __init__(self, context: LinkContext, locator: QueueLocator) -> None:
         self._context = context
         self._locator = locator
         self._followers: dict[str, Follower] = {}
@@ -56,7 +48,7 @@ class Router:
 
     def follower(self, namespace: str) -> Follower:
         if (found := self._followers.get(namespace)) is None:
-            find = partial(self._locator.owner_of, topology_topic(namespace))
+            find = partial(self._locator.coordinator_of, namespace)
             forget = partial(self._followers.__delitem__, namespace)
             found = self._followers[namespace] = Follower(self._context, namespace, find, forget)
             if self._is_closed:
@@ -69,21 +61,13 @@ class Router:
                 self._context,
                 namespace,
                 queue,
-                partial(self._find_owner, namespace, queue, False),
+                partial(self._locator.owner_of, namespace, queue, False),
                 partial(self._links.__delitem__, key),
                 partial(self._on_missing, namespace, queue),
             )
             if self._is_closed:
                 found.close()
         return found
-
-    async def _find_owner(
-        self, namespace: str, queue: Queue, create: bool, unreachable: str
-    ) -> str:
-        if queue.incarnation:
-            return await self._locator.keeper_of(queue)
-        name = queue_topic(namespace, queue)
-        return await self._locator.owner_of(name, unreachable, create=create)
 
     async def _on_missing(
         self, namespace: str, queue: Queue, error: TopicNotFound
@@ -149,7 +133,7 @@ class Router:
 
     def _new_link(self, namespace: str, queue: Queue, *, create: bool = False) -> QueueLink:
         """Return a link that does not call the coordinator, which is waiting for it."""
-        find_owner = partial(self._find_owner, namespace, queue, create)
+        find_owner = partial(self._locator.owner_of, namespace, queue, create)
         return QueueLink(self._context, namespace, queue, find_owner, create=create)
 
     async def create_at_owner(self, namespace: str, queue: Queue) -> None:

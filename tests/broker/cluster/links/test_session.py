@@ -3,7 +3,7 @@
 import asyncio
 
 from broker.cluster.links.link_pb2 import Request, Response
-from broker.cluster.links.session import Session
+from broker.cluster.links.session import LinkSession
 from magnetar.errors import ConnectionFailed
 
 
@@ -22,7 +22,7 @@ async def test_a_session_that_its_handler_ends_handles_no_further_request():
     async def open_handler(_request, _session):
         return Handler()
 
-    session = Session(lambda _response: None, open_handler)
+    session = LinkSession(lambda _response: None, open_handler)
     session.send(Request(id=1))
     session.send(Request(id=2))
     await closed.wait()

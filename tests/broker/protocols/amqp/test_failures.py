@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from broker.cluster.links.server import LinkServer
+from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.queues.owned_queue import OwnedQueue
 from broker.features.queues.queue_session import QueueSession
 from broker.protocols.amqp.methods import Method
@@ -31,7 +31,7 @@ def short_leases(monkeypatch):
     for module in ("leases", "exchanges.follower"):
         monkeypatch.setattr(f"broker.features.queues.{module}.USED_LEASE_S", 0.27)
     monkeypatch.setattr("broker.features.queues.exchanges.follower.RENEW_S", 0.1)
-    monkeypatch.setattr("broker.cluster.links.server.DIRECTORY_LAG_S", 0.05)
+    monkeypatch.setattr("broker.features.queues.exchanges.queue_locator.DIRECTORY_LAG_S", 0.05)
     monkeypatch.setattr("broker.features.queues.coordinator.TICK_S", 0.05)
 
 
@@ -399,14 +399,14 @@ async def test_a_producers_key_does_not_route_its_dead_letter(cluster, raw):
 
 
 async def test_a_deletion_that_has_begun_outlasts_a_refusal_of_the_owner(cluster, raw, monkeypatch):
-    destroy, refusals = LinkServer._destroy, [ResourceInUse("not now")]
+    destroy, refusals = QueueAcceptor._destroy, [ResourceInUse("not now")]
 
     async def refuse_once(self, topic):
         if refusals:
             raise refusals.pop()
         await destroy(self, topic)
 
-    monkeypatch.setattr(LinkServer, "_destroy", refuse_once)
+    monkeypatch.setattr(QueueAcceptor, "_destroy", refuse_once)
     await raw.publish("q", b"old")
 
     assert await raw.delete("q") == 1

@@ -1,0 +1,54 @@
+"""Opens the queue or the topology that a broker's link asks for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
+from broker.cluster.links.link_pb2 import Open
+from broker.cluster.links.session import Handler, LinkSession
+from broker.cluster.topic_locator import TopicLocator
+from broker.features.queues.coordinator import TopologySession
+from broker.features.queues.exchanges.queue_locator import keeper_gone
+from broker.features.queues.queue_session import QueueSession
+from broker.features.queues.records import decode_change
+from broker.features.queues.routing.names import queue_topic, topology_topic
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue
+from broker.topic.topic import Topic
+
+
+@dataclass(frozen=True, slots=True)
+class QueueAcceptor:
+    """Accepts the links whose `Open` has a namespace."""
+
+    locator: TopicLocator
+    lifecycle: TopicLifecycle
+
+    async def accept(self, request: Open, session: LinkSession) -> Handler:
+        """Open the requested queue, or the namespace's topology if the request names no queue."""
+        if not request.queue:
+            topic = await self.locator.open(topology_topic(request.namespace), must_exist=True)
+            return TopologySession(topic.queues.open_coordinator(), session)
+        queue = decode_change(request.queue).item
+        assert isinstance(queue, Queue)
+        if queue.incarnation not in ("", self.locator.membership.me().incarnation):
+            raise keeper_gone(queue)
+        is_new = request.create and bool(queue.incarnation)
+        topic = await self.locator.open(
+            queue_topic(request.namespace, queue), must_exist=not is_new
+        )
+        if request.create:
+            await topic.queues.create_queue(queue)
+        owned = topic.queues.open_queue(queue)
+        return QueueSession(owned, session, request.producer_name, partial(self._destroy, topic))
+
+    async def _destroy(self, topic: Topic) -> None:
+        topic.refuse_if_closing()
+        if topic.memory is not None:
+            await topic.delete_subscription(SUBSCRIPTION)
+            topic.abandon()
+        elif topic.queues.may_delete_topic:
+            await self.lifecycle.delete(topic.name, force=True)
+        else:
+            await topic.delete_subscription(SUBSCRIPTION)
