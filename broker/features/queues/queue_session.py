@@ -248,6 +248,8 @@ class QueueSession:
             elif one.kind == pb.Outcome.ACKNOWLEDGE:
                 acknowledged.append(position)
             elif consumer is not None:
+                if one.kind == pb.Outcome.UNUSED:
+                    self._subscription.dispatcher.sender.put_back_redeliveries()
                 consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
                 self._queue.wake()
         if acknowledged:

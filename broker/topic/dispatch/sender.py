@@ -357,6 +357,15 @@ class Sender:
             if entry.key not in self.waiting:
                 self.cache.drop(entry.key)
 
+    def put_back_redeliveries(self) -> None:
+        """Let the queued redeliveries wait again, so that earlier messages that return go first."""
+        while self.redeliveries:
+            piece = self.redeliveries.pop()
+            first, count = piece.entry.first_ordinal, piece.entry.count
+            if mask := piece.mask & ~self.host.cursor.mask(first, count):
+                entry = self.waiting.entry(piece.key, first, count, piece.keys)
+                self.waiting.add(entry, mask, piece.redelivered, piece.reason, Wait.TURN)
+
     def in_message_order(self, pieces: list[Piece]) -> list[Piece]:
         """Sort one entry's pieces by message offset, splitting pieces that interleave.
 

@@ -2,6 +2,10 @@
 
 A held message keeps its position at the next owner. If that owner delivers it here again, the
 client does not get it twice.
+
+A consumer may have no room for a message that it gave credit for, because a channel's consumers
+share one prefetch limit, or the limit was lowered. The message then returns to the owner, and so
+do those that are on their way behind it, so that none overtakes it.
 """
 
 from __future__ import annotations
@@ -65,6 +69,8 @@ class _Consumer:
     received: int = 0
     received_bytes: int = 0
     last_credit: tuple[int, int] = (0, 0)
+    is_paused: bool = False
+    """Whether it has no credit and returns all deliveries, because it has refused one."""
 
 
 class Receiver:
@@ -171,14 +177,30 @@ class Receiver:
             self._link.request(request, self._on_settled)
         changed, self._changed = self._changed, {}
         for one in changed:
-            number, credit = (
-                one.attach.consumer,
-                (one.received + one.sink.credit(), one.received_bytes),
-            )
-            if credit != one.last_credit and number in self._consumers:
-                one.last_credit = credit
-                given = pb.Credit(consumer=number, limit=credit[0], received_bytes=credit[1])
-                self._link.send(pb.Request(credit=given))
+            self._send_credit(one)
+
+    def _send_credit(self, consumer: _Consumer) -> None:
+        number, room = consumer.attach.consumer, 0 if consumer.is_paused else consumer.sink.credit()
+        credit = consumer.received + room, consumer.received_bytes
+        if credit != consumer.last_credit and number in self._consumers:
+            consumer.last_credit = credit
+            given = pb.Credit(consumer=number, limit=credit[0], received_bytes=credit[1])
+            self._link.send(pb.Request(credit=given))
+
+    def _pause(self, consumer: _Consumer) -> None:
+        """Take back a consumer's credit until no more deliveries are on their way to it.
+
+        The owner handles requests in order, so none follows the response to the empty request.
+        `flush` then returns the messages before it gives new credit.
+        """
+
+        def resume(_response: pb.Response | MagnetarError) -> None:
+            consumer.is_paused = False
+            self.offer(consumer.attach.consumer)
+
+        consumer.is_paused = True
+        self._send_credit(consumer)
+        self._link.request(pb.Request(settle=pb.Settle()), resume)
 
     def _on_settled(self, _response: pb.Response | MagnetarError) -> None:
         self._settling -= 1
@@ -218,8 +240,11 @@ class Receiver:
                 self._held[entry, index] = held
                 if number == GETTER and self._got is not None:
                     self._got.append((message, held))
-                elif consumer is None or not consumer.sink.deliver(message, held):
+                elif consumer is None or consumer.is_paused:
                     self.settle(held, pb.Outcome.UNUSED)
+                elif not consumer.sink.deliver(message, held):
+                    self.settle(held, pb.Outcome.UNUSED)
+                    self._pause(consumer)
         self.offer(number)
 
     def _messages(self, delivery: pb.Delivery) -> list[tuple[int, Message]]:
