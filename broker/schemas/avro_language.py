@@ -18,7 +18,7 @@ _SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"}
 
 
 class AvroDefinition(Parsed):
-    """`kind` is the schema's type, which says how its payloads are encoded."""
+    """A parsed Avro schema. `kind` is AVRO, JSON or PROTOBUF, the encoding of its payloads."""
 
     def __init__(self, document: object, kind: str) -> None:
         # Java's nested classes give names with a `$`.

@@ -45,7 +45,11 @@ class PayloadDecoder:
         self._parsed[version] = parse(found.schema) if found and is_binary else None
 
     def json_of(self, version: int, payload: bytes) -> str | None:
-        """Return None if the schema is unknown or not binary, or the payload does not match it."""
+        """Return a payload as JSON. Call `load` first.
+
+        Return None if the schema is unknown or not binary, or the payload is too large or does not
+        match it.
+        """
         parsed = self._parsed.get(version)
         if parsed is None or len(payload) > MAX_PAYLOAD_BYTES:
             return None

@@ -14,7 +14,7 @@ from magnetar.schema_info import SchemaInfo
 MAX_SCHEMA_BYTES: Final = 256 << 10
 """The maximum size of a definition together with its properties."""
 COMPARISON_STEPS: Final = 30_000
-"""The work that one comparison may take, which is a fraction of a second."""
+"""The max number of steps of one comparison, which take a fraction of a second."""
 
 PRIMITIVE_TYPES: Final = frozenset(
     {"STRING", "BOOLEAN", "INT8", "INT16", "INT32", "INT64", "FLOAT", "DOUBLE", "DATE", "TIME"}
@@ -89,6 +89,7 @@ def _parse(schema: SchemaInfo, document: Any) -> Parsed:
 
 
 def invalid(schema: SchemaInfo, error: Exception) -> InvalidArgument:
+    """Return the error for a definition that a language's library has rejected."""
     reason = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:300]
     return InvalidArgument(f"invalid {schema.type} schema definition: {reason}")
 
@@ -114,13 +115,15 @@ class _KeyValue(Parsed):
         for part in PARTS:
             kind = schema.properties.get(f"{part}.schema.type", "BYTES")
             if kind.upper() == "KEY_VALUE":
-                raise ValueError(f"the {part} is another KEY_VALUE")
+                raise ValueError(
+                    f"KEY_VALUE schemas cannot be nested; give {part}.schema.type another type"
+                )
             inner = normalized(SchemaInfo(kind, json.dumps(document[part], separators=(",", ":"))))
             self._parts[part] = inner.type, parse(inner)
 
     def why_unreadable(self, writer: Self, steps: Steps) -> str:
         if self._encoding != writer._encoding:
-            return f"the pair is written {writer._encoding}, but read {self._encoding}"
+            return f"{_ENCODING} is written as {writer._encoding}, but read as {self._encoding}"
         for part, (kind, parsed) in self._parts.items():
             written_kind, written = writer._parts[part]
             if kind != written_kind:

@@ -32,10 +32,15 @@ Path = tuple[str, ...]
 
 
 class JsonSchemaDefinition(Parsed):
+    """A validated JSON Schema. The constructor raises ValueError for an invalid document."""
+
     def __init__(self, document: Any) -> None:
         self.document = document
         if sum(map(_cost, _values(document))) > MAX_SCHEMAS:
-            raise ValueError(f"it has more than {MAX_SCHEMAS:,} subschemas, or long mixed lists")
+            raise ValueError(
+                f"it has more than {MAX_SCHEMAS:,} subschemas, or long lists whose items are not"
+                " all strings or all integers; simplify it"
+            )
         try:
             draft = validators.validator_for(document, Draft202012Validator)
             draft.check_schema(document, format_checker=None)
@@ -46,6 +51,7 @@ class JsonSchemaDefinition(Parsed):
                 self.target(reference)
 
     def target(self, reference: str) -> Any:
+        """Return the subschema that a `$ref` names. Raises ValueError if there is none."""
         found = self.document
         if reference != "#" and not reference.startswith("#/"):
             raise ValueError(f"$ref {reference!r} does not start with '#/'; put it into $defs")

@@ -24,6 +24,7 @@ class Steps:
         self._left = left
 
     def take(self, count: int = 1) -> None:
+        """Count steps. Raises TooComplex when the limit is exceeded."""
         self._left -= count
         if self._left < 0:
             raise TooComplex
@@ -58,4 +59,5 @@ def parse_json(definition: str) -> Any:
 
 
 def at_field(path: tuple[str, ...], problem: str) -> str:
+    """Return the text of a problem, preceded by the field's path."""
     return f"field {'.'.join(path)!r} {problem}" if path else f"the value {problem}"

@@ -31,6 +31,8 @@ _WITHOUT_FIELDS: Final = ("google.type.", "confluent.type.")
 
 
 class ProtobufDefinition(Parsed):
+    """A parsed Protobuf schema: one root message, or all messages of a file."""
+
     def __init__(self, document: Any) -> None:
         if not {"fileDescriptorSet", "rootMessageTypeName"} <= set(document):
             raise ValueError("expected an object with fileDescriptorSet and rootMessageTypeName")

@@ -36,9 +36,10 @@ UNKNOWN_VERSION: Final = (1 << 62) - 1
 
 
 class SchemaRegistry:
-    """Takes the name of a topic or of any of its partitions, and checks no permission.
+    """The versions of each topic's schema.
 
-    Every method may raise MetadataError, and InvalidArgument for an invalid schema.
+    Methods take the name of a topic or of any of its partitions, and check no permission. Each may
+    raise MetadataError, and InvalidArgument for an invalid schema.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class SchemaRegistry:
         return self.level() >= SCHEMAS
 
     async def history(self, topic: TopicName) -> SchemaHistory:
+        """Read all versions of a topic's schema, including the deleted ones."""
         return await self._histories.read(topic)
 
     async def get(self, topic: TopicName, version: int | None = None) -> SchemaVersion:
@@ -199,7 +201,7 @@ class SchemaRegistry:
 
 
 def with_version(name: str, history: SchemaHistory, version: SchemaVersion) -> SchemaHistory:
-    """Raise InvalidArgument if the history has no room for the version."""
+    """Return the history with a version added. Raises InvalidArgument if it is full."""
     versions = tuple(sorted((*history.versions, version), key=lambda one: one.version))
     next_version = max(history.next_version, version.version + 1)
     history = replace(history, versions=versions, next_version=next_version)

@@ -31,9 +31,10 @@ from broker.topic.state.offset_records import MemberRemoved, MemberStored
 
 
 class AssignedGroup:
-    """Continues from the stored members. Call `advance` at `deadline_s`.
+    """A group whose coordinator assigns the partitions. It continues from its stored members.
 
-    The caller sends a response only once the records passed to `store` are durable.
+    Call `advance` at `deadline_s`. Send a response only once the records passed to `store` are
+    durable.
     """
 
     def __init__(
@@ -62,13 +63,16 @@ class AssignedGroup:
 
     @property
     def is_unused(self) -> bool:
+        """Whether the group has no member."""
         return not self._members
 
     @property
     def deadline_s(self) -> float:
+        """The monotonic time at which the next session or revocation times out, or infinity."""
         return min([math.inf, *self._session_ends_s.values(), *self._revoke_by_s.values()])
 
     def describe(self) -> AssignedDescription:
+        """Return the members and their target assignments. The state is stable once all match."""
         targets = self._targets()
         members = [(one, frozenset(targets[key])) for key, one in self._members.items()]
         is_stable = all(one.assigned == target and not one.revoking for one, target in members)
@@ -195,7 +199,7 @@ class AssignedGroup:
         self._begin_epoch()
 
     def advance(self, now_s: float) -> None:
-        """Remove the members that are silent, or that have not given up partitions in time."""
+        """Remove the members whose session has timed out, or that are late to revoke partitions."""
         ends_s = (*self._session_ends_s.items(), *self._revoke_by_s.items())
         for key in dict.fromkeys(key for key, end_s in ends_s if end_s <= now_s):
             self._remove(key)

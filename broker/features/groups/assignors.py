@@ -18,7 +18,10 @@ Assignor = Callable[[Subscribers, Mapping[bytes, int], Mapping[str, Set[Partitio
 def by_range(
     subscribers: Subscribers, sizes: Mapping[bytes, int], before: Mapping[str, Set[Partition]]
 ) -> Assignment:
-    """Give each member the same consecutive partitions of all topics of one size."""
+    """Give each member a range of each topic's partitions, like Kafka's range assignor.
+
+    Topics with the same size and subscribers are divided alike.
+    """
     after: Assignment = {member: set() for member in before}
     for topic, members in subscribers.items():
         share, extra = divmod(sizes[topic], len(members))

@@ -51,7 +51,7 @@ from magnetar.runtime.clock import Clock
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
 EXPIRY_INTERVAL_S: Final = 600.0
-"""How often unused groups are looked for. One without commits is kept at least this long."""
+"""How often unused groups are deleted. A group without commits is kept at least this long."""
 
 AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
@@ -114,11 +114,13 @@ class Coordinator:
 
     @property
     def in_use(self) -> bool:
+        """Whether the topic must stay loaded: a group has members, or commits are not mirrored."""
         return bool(self._groups or self._store.unmirrored)
 
     # --- classic groups
 
     async def join(self, name: str, request: Join) -> Joined:
+        """Add or update a member of a classic group, and wait until it has a generation."""
         self._check_request(name, creates=True)
         new_id = self._new_id(request.member.client_id)
         with self._response() as (future, respond):
@@ -128,6 +130,7 @@ class Coordinator:
             return result
 
     async def sync(self, name: str, caller: Caller, assignments: Mapping[str, bytes]) -> Synced:
+        """Return a member's assignment, once the leader's `assignments` are durable (K4)."""
         self._check_request(name)
         with self._response() as (future, respond):
             with self._changing(name, self._classic(name)) as group:
@@ -136,10 +139,12 @@ class Coordinator:
             return result
 
     def heartbeat(self, name: str, caller: Caller) -> None:
+        """Extend a classic member's session. Raises GroupError if it must join again."""
         self._check_request(name)
         self._classic(name).heartbeat(caller, self._clock.monotonic_s())
 
     def leave(self, name: str, caller: Caller) -> None:
+        """Remove a member from a group of either kind, and rebalance the group."""
         self._check_request(name)
         with self._changing(name, self._group(name)) as group:
             group.leave(caller, self._clock.monotonic_s())
@@ -157,7 +162,7 @@ class Coordinator:
         return Wanted() if member is None else member.wanted
 
     async def beat(self, name: str, request: Heartbeat) -> Beat:
-        """Handle a heartbeat, and return once its result is durable (K7)."""
+        """Handle the heartbeat of a KIP-848 member, and return once its result is durable (K7)."""
         self._check_request(name, creates=True)
         if isinstance(found := self._group(name), Group):
             if not found.is_unused:
@@ -296,7 +301,10 @@ class Coordinator:
         }
 
     def apply_pending(self, name: str, commits: Iterable[Commit]) -> None:
-        """Write the commits of a committed transaction, unless the group has moved on since."""
+        """Write the offsets of a committed transaction.
+
+        An offset is left out if the group has since committed the same or a higher one.
+        """
         known, latest = self._store.commits.get(name, {}), []
         for one in commits:
             stored = known.get(one.partition, one)
@@ -318,6 +326,7 @@ class Coordinator:
         return found
 
     async def delete_offsets(self, name: str, partitions: Sequence[str]) -> None:
+        """Durably delete offsets. Raises GroupError if an open transaction commits one of them."""
         self._check_request(name)
         if not self.pending_partitions(name).isdisjoint(partitions):
             raise GroupError(Problem.NOT_EMPTY)
@@ -331,7 +340,7 @@ class Coordinator:
         )
 
     async def unmirrored(self) -> list[tuple[str, Commit]]:
-        """Return the durable commits of which the partitions may lack a copy, with their groups."""
+        """Return (group, commit) for each durable commit that its partition may not have yet."""
         found = [(group, one) for (group, _), one in self._store.unmirrored.items()]
         if found:
             await self._host.write_checkpoint()
@@ -349,12 +358,14 @@ class Coordinator:
     # --- administration
 
     def describe(self, name: str) -> GroupDescription | AssignedDescription:
+        """Return a group's state and members. Raises GroupError if it does not exist."""
         self._check_request(name)
         if not self._exists(name):
             raise GroupError(Problem.NOT_FOUND)
         return self._group(name).describe()
 
     def describe_all(self) -> list[GroupDescription | AssignedDescription]:
+        """Describe the groups that have members or are stored, sorted by name."""
         return [self.describe(name) for name in sorted(self._store.names | {*self._groups})]
 
     async def delete(self, name: str) -> None:
@@ -380,6 +391,7 @@ class Coordinator:
                 self._delete(name)
 
     def close(self, error: MagnetarError) -> None:
+        """Stop the timers, and fail the waiting joins and syncs with `error`."""
         self._is_closed = True
         for timer in self._timers.values():
             timer.cancel()

@@ -36,6 +36,8 @@ Store = Callable[[GroupStored, Callable[[float], None]], None]
 
 @dataclass(slots=True, eq=False)
 class Member:
+    """A member of a classic group, with the callbacks of its waiting join and sync requests."""
+
     info: MemberInfo
     seen_s: float
     on_joined: OnJoined | None = None
@@ -44,16 +46,18 @@ class Member:
 
     @property
     def expires_s(self) -> float:
-        """When the session ends. It does not while the member waits for a response."""
+        """When the session times out; infinite while the member waits for a response."""
         is_waiting = self.on_joined is not None or self.on_synced is not None
         return math.inf if is_waiting else self.seen_s + self.info.session_timeout_ms / 1000
 
     def joined(self, result: Joined | GroupError, now_s: float) -> None:
+        """Respond to the member's waiting join request, if any, and restart its session."""
         if (callback := self.on_joined) is not None:
             self.on_joined, self.seen_s = None, now_s
             callback(result)
 
     def synced(self, result: Synced | GroupError, now_s: float) -> None:
+        """Respond to the member's waiting sync request, if any, and restart its session."""
         if (callback := self.on_synced) is not None:
             self.on_synced, self.seen_s = None, now_s
             callback(result)
@@ -85,14 +89,17 @@ class Group:
 
     @property
     def is_unused(self) -> bool:
+        """Whether the group has no member, and expects none to join with a new member id."""
         return self._state is GroupState.EMPTY and not self._pending
 
     @property
     def deadline_s(self) -> float:
+        """The monotonic time of the next timeout, or infinity if there is none."""
         expiries_s = [*self._pending.values(), *(one.expires_s for one in self._members.values())]
         return min(self._timeout_s, self._delay_s or math.inf, *expiries_s)
 
     def describe(self) -> GroupDescription:
+        """Return the state and the members. The protocol is empty unless the group is stable."""
         protocol = self._protocol if self._state is GroupState.STABLE else ""
         return GroupDescription(self._name, self._state, self._protocol_type, protocol, self._infos)
 
@@ -247,7 +254,10 @@ class Group:
     def sync(
         self, caller: Caller, assignments: Mapping[str, bytes], on_synced: OnSynced, now_s: float
     ) -> None:
-        """Wait for a member's assignment, once the leader's are durable (K4). Raises GroupError."""
+        """Call `on_synced` with the member's assignment, once that is durable (K4).
+
+        Only the leader's `assignments` are used. Raises GroupError.
+        """
         member = self._current(caller, now_s)
         if self._state is GroupState.PREPARING:
             raise GroupError(Problem.REBALANCING)
@@ -303,7 +313,7 @@ class Group:
         self._rebalance(now_s)
 
     def advance(self, now_s: float) -> None:
-        """Remove the members whose time is up, and complete a rebalance that is due."""
+        """Remove the members that have timed out, and complete a rebalance that is due."""
         self._pending = {key: end_s for key, end_s in self._pending.items() if end_s > now_s}
         is_preparing = self._state is GroupState.PREPARING
         is_late = not is_preparing and now_s >= self._timeout_s

@@ -26,6 +26,8 @@ COMMITS_PER_BATCH: Final = 100
 
 
 class OffsetsTopic:
+    """Publishes the commits of this broker's coordinators to `__consumer_offsets`."""
+
     def __init__(self, leaders: Leaders, forwarder: Forwarder, clock: Clock) -> None:
         self._leaders = leaders
         self._forwarder = forwarder

@@ -23,6 +23,7 @@ ENTRIES_PER_RECORD: Final = 500
 
 
 def cursor_id(subscription: Subscription) -> CursorId:
+    """Return an id of the subscription that changes with a seek or a new creation."""
     return CursorId(subscription.name, subscription.created_ms, subscription.epoch)
 
 
@@ -56,7 +57,10 @@ def records_for(
     cumulative: PendingEntry | None,
     abort_epoch: int,
 ) -> list[AcknowledgementsPending]:
-    """Return the records of what the transaction does not have yet. Raises TransactionConflict."""
+    """Return the records for acknowledgements that the transaction does not have yet.
+
+    Raises TransactionConflict.
+    """
     cursor, counts = cursor_id(subscription), subscription.counts
     own = transaction.acknowledged.get(cursor, {})
     has_floor = counts.pending_below and any(
@@ -96,9 +100,10 @@ def records_for(
 
 
 def _overtaken_by(subscription: Subscription, last: PendingEntry, abort_epoch: int) -> Ranges:
-    """Return the aborted inputs that are still to reach the application (X8).
+    """Return the aborted messages that a cumulative acknowledgement must leave out (X8).
 
-    If they may have reached it, to leave them out would repeat their results. That is a conflict.
+    Raises TransactionConflict if the application may have received them again, because to leave
+    them out would then repeat their results.
     """
     ordinal = last.first_ordinal + last.mask.bit_length() - 1
     found = subscription.aborts.overtaken_by(ordinal, abort_epoch)
@@ -117,7 +122,8 @@ def _covered_by(
     begin = last.first_ordinal
     for first, mask in subscription.counts.pending.items():
         if first < begin and mask & ~own.get(first, 0):
-            raise _conflict(subscription, last[:2], "another transaction has an earlier one")
+            why = "another transaction acknowledges an earlier message"
+            raise _conflict(subscription, last[:2], why)
     yield from _tracked_before(subscription, begin)
     earlier = full_mask(last.mask.bit_length()) & ~subscription.cursor.mask(begin, last.messages)
     yield last._replace(mask=last.mask | earlier)
@@ -143,6 +149,7 @@ def _conflict(subscription: Subscription, key: Sequence[int], why: str) -> Trans
 
 
 def reserve(subscription: Subscription, record: AcknowledgementsPending) -> None:
+    """Mark a record's messages as pending, so that no other transaction can acknowledge them."""
     counts, pending = subscription.counts, subscription.counts.pending
     for one in record.entries:
         pending[one.first_ordinal] = pending.get(one.first_ordinal, 0) | one.mask
@@ -151,6 +158,7 @@ def reserve(subscription: Subscription, record: AcknowledgementsPending) -> None
 
 
 def apply(subscription: Subscription, record: AcknowledgementsPending) -> None:
+    """Acknowledge the messages of a committed transaction's record."""
     for one in record.entries:
         subscription.acknowledge_skipped(StoredEntry(*one[:4], 0, b""), one.mask)
     subscription.acknowledge_below(record.floor)
@@ -158,7 +166,10 @@ def apply(subscription: Subscription, record: AcknowledgementsPending) -> None:
 
 
 def protect(subscription: Subscription, records: Sequence[AcknowledgementsPending]) -> None:
-    """Store the inputs of an abort. This precedes the outcome, so that the next owner has both."""
+    """Store which messages an aborted transaction had acknowledged (X8).
+
+    Call this before the outcome is written, so that the next owner has both.
+    """
     entries = (one for record in records for one in record.entries)
     subscription.aborts.protect(entries, max(one.floor for one in records))
 

@@ -72,7 +72,11 @@ class CoordinatorHost(Protocol):
 
 
 class TransactionCoordinator:
-    """Methods return once their result is durable, and raise NotOwner if the topic is closing."""
+    """The coordinator of the transactions that one internal topic stores.
+
+    Its asynchronous methods return once their result is durable, and raise NotOwner if the topic is
+    closing.
+    """
 
     def __init__(
         self,
@@ -97,7 +101,7 @@ class TransactionCoordinator:
 
     @asynccontextmanager
     async def request(self) -> AsyncIterator[None]:
-        """Handle a request. Only the topic's true owner refuses one (X3)."""
+        """Wrap a request. Delay a refusal until a write proves this broker the owner (X3)."""
         self._host.refuse_if_closing()
         self._host.touch()
         try:
@@ -111,6 +115,7 @@ class TransactionCoordinator:
         await self._host.write_checkpoint()
 
     def write(self, records: Sequence[CoordinatorRecord], on_done: OnDone = lambda _: None) -> None:
+        """Apply records now, and append them. `on_done` gets the result of the last write."""
         for record in records:  # all at once, because a snapshot replaces the earlier records
             self.store.apply(record)
             self._write_record(record, on_done if record is records[-1] else lambda _error: None)
@@ -118,6 +123,7 @@ class TransactionCoordinator:
     # --- transactions without a transactional id
 
     async def begin(self, role: str, timeout_ms: int) -> int:
+        """Open a transaction that only `role` may use, and return its id."""
         async with self.request():
             self.check_timeout(timeout_ms)
             begun = self.start(TransactionInfo(role=role, timeout_ms=timeout_ms))
@@ -127,10 +133,12 @@ class TransactionCoordinator:
     async def add(
         self, transaction_id: int, role: str, topics: Sequence[str], uses: Sequence[Use] = ()
     ) -> None:
+        """Add participants to a role's open transaction, and open it in each of them (X1)."""
         async with self.request():
             await self.join(self._find(transaction_id, role), topics, uses)
 
     async def describe(self, transaction_id: int) -> StepResult:
+        """Return the state of an unfinished transaction. Raises TransactionNotFound."""
         async with self.request():
             if (found := self.store.unfinished.get(transaction_id)) is None:
                 raise TransactionNotFound(f"{shown(transaction_id)} has ended, or is unknown")
@@ -142,7 +150,7 @@ class TransactionCoordinator:
             return result
 
     async def end(self, transaction_id: int, role: str, status: Status) -> None:
-        """Raises TransactionAborted or InvalidArgument if it has ended the other way."""
+        """Commit or abort. Raises TransactionAborted or InvalidArgument if it ended otherwise."""
         async with self.request():
             await self.decide_and_wait(self._find(transaction_id, role), status)
 
@@ -160,6 +168,7 @@ class TransactionCoordinator:
     # --- all transactions
 
     def check_timeout(self, timeout_ms: int) -> None:
+        """Raise InvalidArgument unless the timeout is from 1 to `transactions.max_timeout_ms`."""
         check_timeout(timeout_ms, self.context.limits.max_timeout_ms)
 
     def start(self, info: TransactionInfo) -> Unfinished:
@@ -183,6 +192,7 @@ class TransactionCoordinator:
         return begun
 
     def check_size(self, topics: int) -> None:
+        """Raise InvalidArgument if `topics` exceeds `transactions.max_partitions`."""
         if topics > (limit := self.context.limits.max_partitions):
             raise InvalidArgument(
                 f"a transaction cannot have {topics:,} topics and partitions; the limit is"
@@ -210,6 +220,11 @@ class TransactionCoordinator:
                 raise result
 
     async def decide_and_wait(self, transaction: Unfinished, status: Status) -> None:
+        """Decide an open transaction, and wait up to `WAIT_S` for its participants.
+
+        The decision is durable on return. Raises TransactionAborted or InvalidArgument if the
+        transaction was decided the other way.
+        """
         if transaction.status is Status.OPEN:
             self.decide(transaction, status)
         _check_status(transaction, status)
@@ -217,6 +232,7 @@ class TransactionCoordinator:
             await self.confirm()
 
     def decide(self, transaction: Unfinished, status: Status) -> None:
+        """Write an open transaction's decision, and start to send it to the participants."""
         transaction_id, counters = transaction.info.transaction_id, self.context.counters
         self._timers.pop(transaction_id).cancel()
         self.write([TransactionDecided(transaction_id, status)])
@@ -225,14 +241,14 @@ class TransactionCoordinator:
         self._start_finishing(transaction)
 
     async def finished(self, transaction: Unfinished) -> bool:
-        """Wait a short time for all participants to store the decision, and return if they have."""
+        """Wait up to `WAIT_S`, and return whether all participants have stored the decision."""
         if (task := self._finishing.get(transaction.info.transaction_id)) is not None:
             await asyncio.wait([task], timeout=WAIT_S)
         self._host.refuse_if_closing()
         return transaction.info.transaction_id not in self.store.unfinished
 
     async def status_of(self, transaction_id: int) -> Status:
-        """Answer a participant. A transaction that is not stored here counts as aborted (X3)."""
+        """Return the status for a participant. An unknown transaction counts as aborted (X3)."""
         self._host.refuse_if_closing()
         found = self.store.unfinished.get(transaction_id)
         status = found.status if found else self.store.outcomes.get(transaction_id, Status.ABORTED)
@@ -288,6 +304,7 @@ class TransactionCoordinator:
             self._host.refuse_if_closing()
 
     def close(self) -> None:
+        """Cancel all timers and tasks. The topic's next owner continues the transactions."""
         for timer in self._timers.values():
             timer.cancel()
         for task in self._finishing.values():

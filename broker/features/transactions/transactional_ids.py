@@ -29,6 +29,8 @@ EXPIRY_INTERVAL_S: Final = 600.0
 
 
 class TransactionalIds:
+    """The transactional ids of one coordinator, each with its producer id and epoch."""
+
     def __init__(self, coordinator: TransactionCoordinator) -> None:
         self._coordinator = coordinator
         self._store = coordinator.store
@@ -90,6 +92,11 @@ class TransactionalIds:
         return stored
 
     async def add(self, name: str, producer: ProducerEpoch, topics: Sequence[str]) -> None:
+        """Add participants to the id's open transaction, and begin one if there is none.
+
+        Raises UnknownProducer, ProducerFenced, or StillEnding if the previous transaction does not
+        finish in time.
+        """
         coordinator, transactions = self._coordinator, self._store.by_transactional_id
         async with coordinator.request():
             self._current(name, producer)
@@ -116,6 +123,7 @@ class TransactionalIds:
                 raise InvalidArgument(f"transactional id {quoted(name)} has no open transaction")
 
     def describe(self, name: str) -> TransactionalIdDescription | None:
+        """Return the id's producer and its current or last transaction; None for an unknown id."""
         if (stored := self._store.producers.get(name)) is None:
             return None
         found = TransactionalIdDescription(name, stored.producer, stored.timeout_ms, stored.status)

@@ -141,7 +141,7 @@ async def set_mode(
 
 
 async def store_level(subjects: Subjects, subject: Subject, level: str) -> None:
-    """Store the compatibility level of a subject that is no topic's."""
+    """Store the compatibility level of a subject that is not a topic's schema history."""
 
     async def changed(history: SchemaHistory) -> SchemaHistory:
         return replace(history, compatibility=level)

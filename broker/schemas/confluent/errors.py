@@ -8,6 +8,8 @@ from magnetar.errors import InvalidArgument, ResourceNotFound
 
 
 class Code(IntEnum):
+    """The `error_code` of a response in Confluent's API."""
+
     BAD_REQUEST = 400
     NOT_FOUND = 404
     METHOD_NOT_ALLOWED = 405
@@ -36,12 +38,16 @@ class Code(IntEnum):
 
 
 class Refused(InvalidArgument):
+    """An invalid or forbidden request, with Confluent's error code."""
+
     def __init__(self, error_code: Code, message: str) -> None:
         super().__init__(message)
         self.error_code = error_code
 
 
 class Missing(ResourceNotFound):
+    """A subject, version, schema or setting that does not exist, with Confluent's error code."""
+
     def __init__(self, error_code: Code, message: str) -> None:
         super().__init__(message)
         self.error_code = error_code

@@ -33,7 +33,7 @@ def checked_subject(tenant: str, namespace: str, name: str) -> Subject:
 
 
 def topic_of(subject: Subject, suffix: str = "-value") -> TopicName | None:
-    """Return the topic whose own history the subject is."""
+    """Return the topic whose name plus `suffix` is the subject's name, or None."""
     if subject.name.endswith(suffix):
         with suppress(InvalidTopicName):
             local = subject.name.removesuffix(suffix)

@@ -31,7 +31,7 @@ _NAME: Final = re.compile(r"\.?[A-Za-z_][\w.]*", re.ASCII)
 
 
 def parse_proto(text: str) -> FileDescriptorProto:
-    """Raises ValueError, with the line of the problem."""
+    """Parse the text of a .proto file. Raises ValueError, with the line of the problem."""
     parser = _Parser(text.removeprefix("\ufeff"))
     try:
         return parser.file()

@@ -14,7 +14,7 @@ _SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
 
 
 def proto_text(file: FileDescriptorProto) -> str:
-    """Raises ValueError if the file has a group."""
+    """Return the text of a .proto file. Raises ValueError if the file has a group."""
     return "".join(f"{line}\n" for line in _Printer(file).lines())
 
 

@@ -82,7 +82,7 @@ class Registrar:
         return version.version + 1
 
     async def conflict(self, schema: IdentifiedSchema, number: int | None) -> str:
-        """Return why a schema is incompatible with one version, or with the subject; or ""."""
+        """Return why a schema is incompatible with one version or the subject; "" if compatible."""
         history = await self._subjects.histories.read(self._subject)
         current = history.current
         if number is not None:

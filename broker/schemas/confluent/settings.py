@@ -20,6 +20,8 @@ _LEVELS: Final[Mapping[str, SchemaCompatibility]] = {
 
 
 class Mode(StrEnum):
+    """Whether a subject or namespace accepts changes. IMPORT accepts given ids and versions."""
+
     READWRITE = "READWRITE"
     READONLY = "READONLY"
     READONLY_OVERRIDE = "READONLY_OVERRIDE"
@@ -36,7 +38,7 @@ def parse_level(name: object) -> SchemaCompatibility:
 
 
 def level_name(level: SchemaCompatibility) -> str:
-    """Confluent has no `always_incompatible`, so that is shown as its strictest level."""
+    """Return Confluent's name of a level. `always_incompatible` is shown as the strictest."""
     return next((name for name, one in _LEVELS.items() if one is level), "FULL_TRANSITIVE")
 
 
@@ -49,6 +51,7 @@ def parse_mode(name: object) -> Mode:
 
 
 def mode_in_effect(of_namespace: str, of_subject: str) -> Mode:
+    """Return the subject's mode, or else the namespace's, whose READONLY_OVERRIDE always wins."""
     if of_namespace == Mode.READONLY_OVERRIDE:
         return Mode.READONLY_OVERRIDE
     return Mode(of_subject or of_namespace or Mode.READWRITE)

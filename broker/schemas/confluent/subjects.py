@@ -59,6 +59,8 @@ class SubjectContext:
 
 @dataclass(frozen=True)
 class Version:
+    """A stored schema version, as Confluent's API shows it."""
+
     subject: Subject
     stored: SchemaVersion
     registration: Registration | None
@@ -66,6 +68,7 @@ class Version:
 
     @property
     def number(self) -> int:
+        """Confluent's version number, which counts from 1."""
         return self.stored.version + 1
 
     @property
@@ -74,26 +77,33 @@ class Version:
 
     @cached_property
     def converted(self) -> IdentifiedSchema | None:
+        """Confluent's form of a version without a registration, or None."""
         return None if self.registration else of_native(self.stored.schema)
 
     @property
     def key(self) -> str:
-        """Empty if Confluent's API cannot show the version."""
+        """The key that identifies the content; empty if Confluent's API cannot show the version."""
         source = self.registration or self.converted
         return source.key if source else ""
 
     def matches(self, schema: IdentifiedSchema) -> bool:
-        """A class that is generated from Avro has the referenced types inside its schema."""
+        """Return whether this version has the same content as `schema`.
+
+        An Avro schema also matches if it defines the referenced types itself, as that of a
+        generated class does.
+        """
         if self.references and not schema.references and self.stored.schema.type == "AVRO":
             whole = of_native(self.stored.schema)
             return whole is not None and whole.key == schema.key
         return self.key == schema.key
 
     def has_id(self, schema_id: int, key: str) -> bool:
+        """Return whether the version has this id or, if it has no registration, this key."""
         return self.registration.schema_id == schema_id if self.registration else self.key == key
 
 
 async def versions_in(subject: Subject, history: SchemaHistory) -> list[Version]:
+    """Return the versions of a history that Confluent's API can show, also the deleted ones."""
     found = []
     for stored in history.versions:
         one = Version(subject, stored, history.registrations.get(stored.version))
@@ -111,6 +121,7 @@ def check_exists(subject: Subject, versions: list[Version]) -> list[Version]:
 
 
 def pick(versions: list[Version], number: int) -> Version:
+    """Return the version with this number, or the last for LATEST. Raises Missing."""
     for one in reversed(versions):
         if number in (LATEST, one.number):
             return one
@@ -119,9 +130,10 @@ def pick(versions: list[Version], number: int) -> Version:
 
 
 class Subjects:
-    """The caller has authorized the request for its subject. Other subjects are checked here.
+    """The subjects and schema ids of one namespace.
 
-    Every method may raise MetadataError.
+    The caller has authorized the request for its subject. Other subjects are checked here. Every
+    method may raise MetadataError.
     """
 
     def __init__(self, context: SubjectContext, tenant: str, namespace: str) -> None:
@@ -132,12 +144,15 @@ class Subjects:
         self._policies = PolicyView(context.store)
 
     def named(self, name: str) -> Subject:
+        """Return the subject of this name, which need not exist. Raises Refused for a bad name."""
         return checked_subject(self.namespace.tenant, self.namespace.namespace, name)
 
     async def permit(self, operation: str, subject: Subject) -> None:
+        """Raise Unauthorized unless the current principal may do the operation on the subject."""
         await self.context.access.check(require_principal(), operation, resource_of(subject))
 
     async def allows(self, operation: str, resource: Resource) -> bool:
+        """Return whether the current principal may do the operation on the resource."""
         return await self.context.access.allows(require_principal(), operation, resource)
 
     async def check_writable(self) -> None:
@@ -209,9 +224,11 @@ class Subjects:
         return bool(await self.users_of(schema_id, key))
 
     async def users_of(self, schema_id: int, key: str) -> list[Version]:
+        """Return the versions with this schema id, in the subjects that the caller may read."""
         return [one async for one in self.scan() if one.has_id(schema_id, key)]
 
     async def referring_to(self, subject: Subject, numbers: set[int]) -> list[Version]:
+        """Return the readable versions that refer to one of these versions of `subject`."""
         return [
             one
             async for one in self.scan()
@@ -239,6 +256,7 @@ class Subjects:
         return identified(Submitted(given.type, given.text, tuple(references)), definitions)
 
     async def lookup(self, subject: Subject, given: Submitted, deleted: bool) -> Version:
+        """Return the subject's latest version that has this schema. Raises Missing."""
         versions = await self.versions(subject, deleted)
         schema = await self.resolve(given, deleted=True)
         for one in reversed(versions):
@@ -256,6 +274,7 @@ class Subjects:
         }
 
     async def own_level(self, subject: Subject) -> SchemaCompatibility | None:
+        """Return the compatibility level that is set on the subject or its topic, or None."""
         if topic := topic_of(subject):
             name = (await self._policies.of_topic(topic)).get(POLICY)
         else:
@@ -263,15 +282,18 @@ class Subjects:
         return SchemaCompatibility(str(name)) if name else None
 
     async def level(self, subject: Subject | None) -> SchemaCompatibility:
+        """Return the compatibility level in effect for a subject, or for the namespace if None."""
         own = await self.own_level(subject) if subject else None
         inherited = (await self.policies(None)).get(POLICY, DEFAULT_LEVEL)
         return own or SchemaCompatibility(str(inherited))
 
     async def mode(self, subject: Subject | None) -> Mode:
+        """Return the mode in effect for a subject, or for the namespace if None."""
         own = (await self.histories.read(subject)).mode if subject else ""
         return mode_in_effect(await self.ids.mode(), own)
 
     async def check_not_read_only(self, subject: Subject | None) -> None:
+        """Like `check_writable`, and also raise Refused if the mode in effect is read-only."""
         await self.check_writable()
         if (mode := await self.mode(subject)) not in (Mode.READWRITE, Mode.IMPORT):
             raise read_only(subject, mode)

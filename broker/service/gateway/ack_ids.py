@@ -23,7 +23,7 @@ _POSITION: Final = struct.Struct(">BiqqiQqI")
 
 
 class LeaseHolder(NamedTuple):
-    """One receive request. Callers share consumer names, so each request has its own lease id."""
+    """The holder of a lease: one receive request, since callers share consumer names."""
 
     consumer_name: str
     lease_id: int
@@ -36,6 +36,7 @@ class AckIds:
         self._text = ChecksummedText(cluster_id, topic.base.full, subscription)
 
     def encode(self, holder: LeaseHolder, message_id: MessageId) -> str:
+        """Return the ack id of a message that is leased to `holder`."""
         body = _POSITION.pack(
             _VERSION,
             message_id.partition,

@@ -140,6 +140,7 @@ class Consumers:
         )
 
     async def close(self) -> None:
+        """Close the connections to the owners. The leases stay until they expire."""
         await self._connections.close()
 
     async def _open(

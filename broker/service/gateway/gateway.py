@@ -163,6 +163,7 @@ class GatewayRequest:
         self._next_check: asyncio.TimerHandle | None = None
 
     def time_out_after(self, seconds: float) -> None:
+        """Set the request's timeout to `seconds` from now, unless it has already expired."""
         if not self._timeout.expired():
             self._timeout.reschedule(asyncio.get_running_loop().time() + seconds)
 

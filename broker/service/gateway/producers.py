@@ -38,9 +38,9 @@ from tenants.policies import TopicPolicies
 FENCED_ATTEMPTS: Final = 3
 """A named producer is fenced whenever its client has used another broker in between."""
 MAX_FRAMING_BYTES: Final = 4_096
-"""More than a batch adds to its only message, including the longest producer name."""
+"""An upper bound for the overhead of a batch of one message, including the producer name."""
 GENERATED_NAME: Final = "~" * 32
-"""As long as any producer name that a broker generates."""
+"""A placeholder for size checks, as long as the longest producer name that a broker generates."""
 TOPIC_SHARE: Final = 8
 """One topic may use `pending_bytes` divided by this, so a blocked topic leaves room for others."""
 

@@ -163,5 +163,7 @@ class ReceivedMessage:
 
 @dataclass(frozen=True, slots=True)
 class Received:
+    """The result of a receive request."""
+
     messages: Sequence[ReceivedMessage] = ()
     end_of_topic: bool = False

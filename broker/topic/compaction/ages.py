@@ -22,6 +22,8 @@ def expiry_ms(policies: TopicPolicies) -> float:
 
 
 class Oldest(NamedTuple):
+    """The end ordinal and the append time of the oldest compacted entry."""
+
     end_ordinal: int
     append_time_ms: int
 
@@ -31,7 +33,7 @@ class Oldest(NamedTuple):
 
 
 class Ages:
-    """Reads the oldest uncompacted and the oldest compacted entry, once each while they last."""
+    """Reads and caches the times of the oldest uncompacted and the oldest compacted entry."""
 
     __slots__ = ("_compacted", "_log", "_uncompacted")
 

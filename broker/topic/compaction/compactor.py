@@ -23,7 +23,7 @@ from metadata.levels import COMPACTION, TIMED_COMPACTION
 from tenants.policies import UNLIMITED, TopicPolicies
 
 MIN_THRESHOLD_BYTES: Final = 64 << 20
-"""Without the policy, a compacted topic is compacted again after this or its run's size."""
+"""The default threshold of a compacted topic, unless its run is larger."""
 
 _log = logging.getLogger(__name__)
 
@@ -51,7 +51,8 @@ class CompactorHost(Protocol):
     def acknowledged_below(self) -> int:
         """Return the ordinal below which no client or peer needs a message."""
 
-    async def messages_erased(self) -> None: ...
+    async def messages_erased(self) -> None:
+        """Make dispatch drop the entries that it read before messages were erased (C6)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +96,7 @@ class Compactor:
 
     @property
     def ages(self) -> Ages:
+        """The cached times of the oldest entries, created on first use."""
         if self._ages is None:
             self._ages = Ages(self._host.log)
         return self._ages
@@ -105,6 +107,7 @@ class Compactor:
 
     @property
     def has_policy(self) -> bool:
+        """Whether the topic is persistent, and its policies ask for compaction."""
         host = self._host
         return host.policies.compacts and host.log.managed.persistent
 
@@ -131,6 +134,7 @@ class Compactor:
         return log.index.bytes_from(0 if log.compacted_run is None else log.compacted_run.horizon)
 
     def stats(self) -> CompactionStats | None:
+        """Return the statistics, or None if the topic has no run, policy, request or attempt."""
         if self.needed_from is None and self._error is None:
             return None
         state = self._host.log.managed.record.compaction
@@ -188,7 +192,10 @@ class Compactor:
         self.resume()
 
     def resume(self, expiry: Expiry | None = None) -> None:
-        """Start an expiry and the work that the topic's record asks for, unless any is running."""
+        """Start the given expiry and any requested compaction in the background.
+
+        Do nothing while other work is running, or before the retry time after a failure.
+        """
         state = self._host.log.managed.record.compaction
         if self._task is not None or self._is_stopped or self._lock.locked():
             return

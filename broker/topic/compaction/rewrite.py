@@ -36,7 +36,7 @@ class Expiry(NamedTuple):
     until_ms: float
     """The append time up to which entries are expired."""
     kept_bytes: float
-    """The size below which the retention size does not reduce the run."""
+    """The size that the run may keep under the policy `retention_bytes`."""
 
 
 class RunFigures:
@@ -49,6 +49,7 @@ class RunFigures:
         self._last_value: tuple[int, ...] = ()
 
     def add(self, entry: CompactedEntry) -> None:
+        """Count the run's next entry."""
         self.end = entry.end_ordinal
         self._last_entry = (entry.ledger_id, entry.entry_id)
         if values := entry.kept & ~entry.tombstones:
@@ -56,6 +57,7 @@ class RunFigures:
             self._last_value = (*self._last_entry, values.bit_length() - 1)
 
     def run(self, ledger_id: LedgerId, blocks: int, size_bytes: int, time_ms: int) -> CompactedRun:
+        """Return the metadata of a run that has the added entries."""
         return CompactedRun(
             ledger_id,
             blocks,

@@ -105,9 +105,9 @@ class CompactedBlocks:
             found = parse_block(await self.store.read(run.ledger_id, number))
         except LOST as error:  # unlike entries of the log, these cannot be skipped
             raise CorruptRecord(
-                f"the compacted messages of {self._log.record.name} are lost: {error}; after a"
-                " restore, look for them with `magnetar admin ledgers unclaimed`; or else truncate"
-                " the topic"
+                f"the compacted messages of {self._log.record.name} are lost ({error}); if the"
+                " metadata was restored from a backup, look for their ledger with `magnetar admin"
+                " ledgers unclaimed`; to continue without them, truncate the topic"
             ) from error
         self._blocks[key] = found
         if len(self._blocks) > CACHED_BLOCKS:

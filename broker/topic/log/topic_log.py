@@ -133,7 +133,7 @@ class TopicLog:
 
     @property
     def layout_marks(self) -> Marks:
-        """The ordinals at which the layout epochs of a resized topic begin in this partition."""
+        """The marks of the topic's resizes: the first ordinal of each new layout in this log."""
         return self.managed.record.layout_marks
 
     @property

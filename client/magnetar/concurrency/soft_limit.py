@@ -16,6 +16,7 @@ class SoftLimit:
 
     @asynccontextmanager
     async def permit(self) -> AsyncIterator[None]:
+        """Wait for a permit, and hold it until the block ends or `max_hold_s` has passed."""
         await self._permits.acquire()
         is_held = True
 

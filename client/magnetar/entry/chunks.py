@@ -52,10 +52,11 @@ def chunk_of(batch: Buffer) -> Chunk | None:
 
 
 def join_chunks(last: EntryView, chunk: Chunk, payloads: Mapping[int, bytes]) -> bytes:
-    """Return a batch with the message of these payloads, which are given by chunk number.
+    """Join the chunks of a message, and return a batch that has this one message.
 
-    `last` and `chunk` describe the last chunk. If one is missing, the message has the bytes of the
-    others and keeps the property `magnetar.chunk`. Raises InvalidFrame.
+    `payloads` maps chunk numbers to their bytes. `last` and `chunk` describe the last chunk. If a
+    chunk is missing, the payload is that of the remaining chunks, not decompressed, and the
+    property `magnetar.chunk` stays to mark it. Raises InvalidFrame.
     """
     from magnetar.entry import pulsar
 

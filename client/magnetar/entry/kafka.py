@@ -49,6 +49,8 @@ Record = tuple[int, bytes | None, bytes | None, Sequence[Header]]
 
 
 class BatchHeader(NamedTuple):
+    """The fixed fields at the start of a Kafka record batch, in their order on the wire."""
+
     base_offset: int = 0
     size_bytes: int = 0
     leader_epoch: int = -1

@@ -60,6 +60,7 @@ class CredentialRetries:
         self._last_s = 0.0
 
     def succeeded(self) -> None:
+        """Reset the timeout, so that the next error may be retried for `timeout_s` again."""
         self._first_s = None
 
     def allow(self, error: Exception) -> bool:

@@ -207,6 +207,7 @@ class MultiplexedCalls:
         return self._keep_open and is_newest and call.accepts_streams
 
     def ended(self, call: _Call) -> None:
+        """Stop using a call for new streams."""
         if self._newest.get(call.stream.address) is call:
             del self._newest[call.stream.address]
 

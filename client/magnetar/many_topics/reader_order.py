@@ -23,6 +23,8 @@ _log = logging.getLogger(__name__)
 
 
 class ReaderOrder:
+    """Lets a reader's partitions enter a layout epoch only when all have reached it."""
+
     def __init__(self, connections: Connections, members: TopicMembers[Reader]) -> None:
         self._connections = connections
         self._members = members

@@ -38,6 +38,8 @@ permission on the namespace, and a role may have permissions only on individual 
 
 
 class StoredSubscription:
+    """The requests about a consumer's subscription as a whole, which any broker serves."""
+
     def __init__(self, connections: Connections, options: ConsumerOptions) -> None:
         self._connections = connections
         self._name = options.subscription_name
@@ -61,6 +63,7 @@ class StoredSubscription:
         return 0
 
     async def end(self, pattern: TopicPattern) -> None:
+        """Unsubscribe from a pattern at a broker. The errors in `NOT_STORED` are ignored."""
         with suppress(*NOT_STORED):
             await invoke(
                 AnyBroker(self._connections, pattern.namespace),

@@ -38,6 +38,7 @@ class Offer:
             self.messages += messages
 
     def withdraw(self) -> None:
+        """Take back the offered messages, and dequeue those that other threads have taken."""
         if not self._parts:
             return
         parts, self._parts = self._parts, []

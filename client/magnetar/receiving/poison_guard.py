@@ -94,7 +94,7 @@ class PoisonGuard:
 
     @property
     def is_isolating(self) -> bool:
-        """Whether the last message that was received is on its last chance."""
+        """Whether the last received message is processed alone, as a crash would dead-letter it."""
         return self._isolating
 
     def on_suspects(self) -> None:

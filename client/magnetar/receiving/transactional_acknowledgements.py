@@ -195,7 +195,10 @@ class _Acknowledgements:
             self._source._committed(group)
 
     async def aborting(self) -> None:
-        """The broker redelivers what is pending there, and this returns the rest."""
+        """Stop sending, and ask for the redelivery of messages whose acknowledgement failed.
+
+        The broker redelivers the pending ones by itself.
+        """
         try:
             if self._sending is not None:
                 timeout_s = self._source._calls.connections.settings.attempt_timeout_s

@@ -38,6 +38,7 @@ class WriterSchemas:
         self.clear()
 
     def clear(self) -> None:
+        """Forget the fetched schemas."""
         from magnetar.receiving.prefixed_avro import SchemaIds
 
         self._decoders: dict[tuple[int, int, int], Schema] = {}
@@ -89,7 +90,7 @@ def _payloads(batch: memoryview, picked: bytes) -> list[bytes]:
 def writer_schemas(
     connections: Connections, topic: TopicName, schema: Schema | None
 ) -> WriterSchemas | None:
-    """Return None for the schemas that decode without knowing the writer's."""
+    """Return a cache of the writers' schemas, or None if `schema` decodes without them."""
     return WriterSchemas(connections, topic, schema) if isinstance(schema, AvroSchema) else None
 
 

@@ -23,7 +23,7 @@ def publish_request(
     priority: int,
     ttl_ms: int,
 ) -> pb.PublishToExchangeRequest:
-    """Raises InvalidArgument."""
+    """Check a message, and return the request that publishes it. Raises InvalidArgument."""
     if not isinstance(payload, bytes | bytearray | memoryview):
         raise InvalidArgument(f"a message must be bytes, not {type(payload).__name__}; encode it")
     check_range("priority", priority, 0, 255)

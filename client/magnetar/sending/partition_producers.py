@@ -84,6 +84,7 @@ class PartitionProducers:
         self._unwatch: Callable[[], None] | None = None
 
     async def open(self, watches: TopicWatches, deadline_s: float) -> None:
+        """Open a producer for each partition, and start to watch the number of partitions."""
         opened = await self._open_first(deadline_s)
         layout = self._layout
         self.all, self.count = tuple(opened.values()), layout.partitions

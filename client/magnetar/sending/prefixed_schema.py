@@ -42,6 +42,7 @@ class PrefixedSchema(Schema[Value]):
     async def register(
         self, connections: Connections, topic: TopicName, only_check: bool = False
     ) -> None:
+        """Get the schema's id from the namespace's registry. Call this before `encode`."""
         from magnetar.admin.any_broker import AnyBroker
         from magnetar.admin.transport import invoke
         from magnetar.wire import admin_pb2 as pb

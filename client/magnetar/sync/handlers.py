@@ -27,6 +27,7 @@ class HandlerThreads:
         self._executor: ThreadPoolExecutor | None = None
 
     async def run(self, call: Callable[[Message], object], message: Message) -> object:
+        """Call a handler in a thread. A cancellation does not stop the thread."""
         if self._executor is None:
             self._executor = ThreadPoolExecutor(self._concurrency, "magnetar handler")
         try:

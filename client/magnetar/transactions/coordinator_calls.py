@@ -16,7 +16,10 @@ from magnetar.wire.errors import RETRYABLE, to_exception
 
 
 class CoordinatorCalls:
-    """Each call is retried until the operation timeout, and stays at the site of `begin`."""
+    """The requests of one transaction to its coordinator.
+
+    Each is retried until the operation timeout, and goes to the site that `begin` used.
+    """
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -25,7 +28,10 @@ class CoordinatorCalls:
         self.transaction_id = 0
 
     async def begin(self, topic: str, timeout_ms: int) -> None:
-        """If a response is lost, an empty transaction remains until its timeout."""
+        """Begin the transaction in the topic's namespace, and set `transaction_id`.
+
+        If a response is lost, an empty transaction remains until its timeout.
+        """
         name = TopicName.parse(topic)
         self._addresses = self._connections.sites.addresses_for(f"{name.tenant}/{name.namespace}")
         request = pb.BeginTransactionRequest(topic=topic, timeout_ms=timeout_ms)
@@ -33,12 +39,14 @@ class CoordinatorCalls:
         self._namespace, self.transaction_id = reply.namespace, reply.transaction_id
 
     async def add(self, topics: Sequence[str]) -> None:
+        """Open the transaction in these topics or partitions."""
         request = pb.AddToTransactionRequest(
             namespace=self._namespace, transaction_id=self.transaction_id, topics=topics
         )
         await self._call("AddToTransaction", request)
 
     async def end(self, *, commit: bool) -> None:
+        """Commit or abort the transaction, and wait until the decision is durable."""
         request = pb.EndTransactionRequest(
             namespace=self._namespace, transaction_id=self.transaction_id, commit=commit
         )

@@ -10,7 +10,7 @@ from magnetar.errors import MagnetarError
 
 @dataclass(slots=True, eq=False)
 class Participant:
-    """Nothing of the transaction is sent to the topic until it is open there (X1)."""
+    """A transaction's state in one topic. Nothing is sent there until it is open (X1)."""
 
     topic: str
     transaction_id: int = 0
@@ -18,8 +18,9 @@ class Participant:
     error: MagnetarError | None = None
     """Why nothing more may be sent."""
     observers: dict[Callable[[], None], None] = field(default_factory=dict)
-    """They are called when one of the two has changed."""
+    """Called when `transaction_id` or `error` has changed."""
 
     def changed(self) -> None:
+        """Call the observers."""
         for observer in [*self.observers]:
             observer()

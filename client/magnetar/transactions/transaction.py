@@ -39,13 +39,16 @@ _log = logging.getLogger(__name__)
 
 
 class Member(Protocol):
-    """What a transaction tells the acknowledgements of one consumer."""
+    """One consumer's acknowledgements in a transaction, which tells them its outcome."""
 
-    def committed(self) -> None: ...
+    def committed(self) -> None:
+        """Handle the confirmed commit."""
 
-    async def aborting(self) -> None: ...
+    async def aborting(self) -> None:
+        """Stop sending acknowledgements. This is awaited before the abort request is sent."""
 
-    async def aborted(self) -> None: ...
+    async def aborted(self) -> None:
+        """After the abort, wait until no prefetched message can overtake the redelivered ones."""
 
 
 class Transaction:

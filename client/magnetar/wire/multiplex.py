@@ -144,6 +144,7 @@ class Substream:
     # The methods of a gRPC call that `magnetar.links.renewals` uses.
 
     async def initial_metadata(self) -> tuple[tuple[str, str], ...]:
+        """Wait for the peer's headers. They are empty if the stream ends without any."""
         while self._headers is None and not self.ended:
             await self._changes.wait()
         return tuple((self._headers or {}).items())
@@ -157,6 +158,7 @@ class Substream:
     # Events from the peer.
 
     def receive(self, payload: bytes) -> None:
+        """Pass a payload from the peer to the reader. Raises InvalidFrame beyond the window."""
         if self._receive_window <= 0:
             raise InvalidFrame(
                 f"stream {self.stream_id} exceeded its window; wait for a window update before"
@@ -182,6 +184,7 @@ class Substream:
         self._changes.wake()
 
     def grow_window(self, size_bytes: int) -> None:
+        """Apply the peer's window update, and wake a waiting writer."""
         self._send_window += size_bytes
         self._changes.wake()
 
@@ -253,6 +256,7 @@ class Multiplexer:
         return stream
 
     def remove(self, stream: Substream) -> None:
+        """Forget a stream, and wake its writer if that waits for room in the queue."""
         del self.streams[stream.stream_id]
         if (waiting := self._waiting.pop(stream, None)) and not waiting[1].done():
             waiting[1].set_result(None)
@@ -269,6 +273,7 @@ class Multiplexer:
 
     @property
     def is_full(self) -> bool:
+        """Whether a writer must wait for room in the queue of outgoing frames."""
         return self.queued_bytes > self._frame_bytes or bool(self._waiting)
 
     def put(self, stream_id: int, payload: bytes) -> int:
@@ -308,6 +313,7 @@ class Multiplexer:
             await self._flushes.wait()
 
     async def send_forever(self, write: Callable[[bytes], Awaitable[None]]) -> NoReturn:
+        """Pass the queued frames to `write` in order, until it raises or the task is cancelled."""
         while True:
             while not self._queue:
                 self._sender = sender = self.create_future()

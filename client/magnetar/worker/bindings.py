@@ -25,6 +25,8 @@ from magnetar.worker.signatures import Signature
 
 @dataclass(frozen=True, slots=True)
 class Binding:
+    """A handler of an app, with its topics, subscription and options."""
+
     topics: Topics
     subscription: str
     handler: Callable[..., object]

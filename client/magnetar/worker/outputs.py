@@ -61,6 +61,8 @@ class Output(Generic[Value]):
 
 
 class Encoded(NamedTuple):
+    """A result of a function that is ready to be sent."""
+
     topic: str
     payload: bytes
     options: Options
@@ -183,6 +185,7 @@ class Publisher:
         return self._with_schemas.setdefault(id(schema), Publisher(self._client, schema))
 
     async def close(self) -> None:
+        """Close all producers, including those of the publishers from `with_schema`."""
         for publisher in self._with_schemas.values():
             await publisher.close()
         await self._producers.close()

@@ -30,7 +30,7 @@ class Signature:
         return (*value, message) if self.takes_message else value
 
     def misses_tombstone(self, message: Message) -> bool:
-        """Return whether the message deletes a key, and the handler could not be told so."""
+        """Return whether the message is a tombstone that the handler's arguments cannot express."""
         if not (self.takes_value and message.is_tombstone) or message.partition_key is None:
             return False
         try:

@@ -115,7 +115,7 @@ def test_a_comparison_names_the_field(reader, writer, expected):
         (info({"anyOf": [True] * 1_001}, "JSON_SCHEMA"), "subschemas"),
         (info({"fileDescriptorSet": "", "rootMessageTypeName": "A"}, "PROTOBUF_NATIVE"), "A"),
         (info([], "KEY_VALUE"), "key and value"),
-        (pair(V0, "KEY_VALUE"), "another KEY_VALUE"),
+        (pair(V0, "KEY_VALUE"), "cannot be nested; give key.schema.type"),
     ],
 )
 def test_an_invalid_or_oversized_definition_is_refused(schema, expected):

@@ -38,6 +38,8 @@ class Topology:
 
 @dataclass
 class Definitions:
+    """The topologies in RabbitMQ's definitions file, and descriptions of what is not imported."""
+
     namespaces: dict[str, Topology] = field(default_factory=dict)
     left_out: list[str] = field(default_factory=list)
 
