@@ -22,6 +22,8 @@ OFFSETS_TOPIC: Final = "__consumer_offsets"
 EXCHANGE_PREFIX: Final = "__exchange-"
 """A topic with this prefix is internal only while it holds the messages of a delayed exchange."""
 TEMPORARY_PREFIX: Final = "__queue-"
+QUEUE_SUBSCRIPTION: Final = "queue"
+"""The subscription of a queue's topic."""
 
 _STATE_TOPICS: Final = frozenset({*GROUP_TOPICS, *TRANSACTION_TOPICS, TOPOLOGY_TOPIC})
 _TEMPORARY: Final = re.compile(rf"{TEMPORARY_PREFIX}[0-9a-f]{{16}}-\d+-.+")
@@ -48,3 +50,8 @@ def is_reserved(name: TopicName) -> bool:
 
 def is_temporary_queue(name: TopicName) -> bool:
     return not name.persistent and _TEMPORARY.fullmatch(name.local) is not None
+
+
+def is_temporary_at(topic: str, incarnation: str) -> bool:
+    """Return whether this is the topic of a queue in the memory of that broker."""
+    return f"/{TEMPORARY_PREFIX}{incarnation}-" in topic

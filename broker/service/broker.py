@@ -38,10 +38,6 @@ from broker.api.requests import (
 from broker.cluster.catalog.topic_watches import namespace_of
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.features.groups.offsets_topic import is_offsets_producer
-from broker.features.groups.requests import OffsetRequests
-from broker.features.mqtt.requests import MqttRequests
-from broker.features.queues.requests import ExchangeRequests
-from broker.features.transactions.requests import TransactionRequests
 from broker.peers.sharing import Sharing
 from broker.service.context import BrokerContext
 from broker.service.parts import BrokerParts
@@ -111,10 +107,10 @@ class Broker:
         self.format_level = parts.site.level
         self.balancer = parts.balancer
         self.offset_mirror = parts.offset_mirror
-        self.by_offset = OffsetRequests(parts, context.access)
-        self.transactions = TransactionRequests(parts, context.access)
-        self.exchanges = ExchangeRequests(parts, context)
-        self.mqtt = MqttRequests(parts, context)
+        self.by_offset = parts.offset_requests
+        self.transactions = parts.transaction_requests
+        self.exchanges = parts.exchange_requests
+        self.mqtt = parts.mqtt_requests
         self.transaction_router = parts.transaction_router
         self.inventory = parts.inventory
         self.history = parts.history

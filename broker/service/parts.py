@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from functools import partial
 
 from broker.access.control import AccessControl
 from broker.access.reauthorization import Reauthorizer
 from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import OnEnded, Principal
-from broker.api.transactions import Step
 from broker.cluster.balance.arrivals import Arrivals
 from broker.cluster.balance.balancer import Balancer
 from broker.cluster.balance.peer import delegate_takeover
@@ -40,18 +38,27 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import TopicScanner
 from broker.cluster.topic_loader import LogOpener, TopicLoader
 from broker.cluster.topic_locator import TopicLocator
+from broker.features.context import RequestContext
 from broker.features.groups.coordinator import GroupContext
+from broker.features.groups.feature import Groups
 from broker.features.groups.offset_mirror import OffsetMirror
 from broker.features.groups.offsets_topic import OffsetsTopic
+from broker.features.groups.requests import OffsetRequests
 from broker.features.mqtt.context import MqttContext, MqttCounters
-from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.link_acceptor import accept_mqtt_link
+from broker.features.mqtt.requests import MqttRequests
 from broker.features.queues.context import QueueContext
 from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.exchanges.router import Router
+from broker.features.queues.feature import Queues
 from broker.features.queues.link_acceptor import QueueAcceptor
+from broker.features.queues.requests import ExchangeRequests
+from broker.features.queues.routing.names import delayed_topics
 from broker.features.transactions.context import TransactionContext
-from broker.features.transactions.router import Results, TransactionRouter
+from broker.features.transactions.feature import Transactions
+from broker.features.transactions.requests import TransactionRequests
+from broker.features.transactions.router import TransactionRouter
 from broker.schemas.registry import SchemaRegistry
 from broker.service.context import BrokerContext
 from broker.service.monitoring.departures import Departures
@@ -62,6 +69,7 @@ from broker.service.redrives import Redrives
 from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.context import TopicContext
 from broker.topic.factory import TopicFactory
+from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.byte_budget import ByteBudget
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.topic.log.tail_cache import TailCache
@@ -93,6 +101,7 @@ class BrokerParts:
         self._build_ownership(context)
         self._build_scanners(context)
         self._build_topic_management(context)
+        self._build_features(context)
         self._build_monitoring(context)
 
     def _build_metadata_views(self, context: BrokerContext) -> None:
@@ -103,7 +112,7 @@ class BrokerParts:
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
         self.internal_topics = InternalTopicRules(
-            self.catalog, context.resolver, lambda namespace: self.router.topology(namespace)
+            self.catalog, context.resolver, self._delayed_topics
         )
         self.topic_watches = TopicWatches(
             self.catalog, self.internal_topics, context.resolver, clock, limits
@@ -127,7 +136,6 @@ class BrokerParts:
         self._gate = SessionGate(context.store)
         self.cache = TailCache(limits.tail_cache_bytes)
         self.counters = TopicCounters()
-        self.mqtt_counters = MqttCounters()
         self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
             context.forwarder,
@@ -152,9 +160,7 @@ class BrokerParts:
             self.schemas,
             context.dialer,
         )
-        self.transactions = TransactionContext(
-            settings.transactions, clock, context.random, self._route
-        )
+        self.features = FeatureTable()
         shared = TopicContext(
             limits=limits,
             clock=clock,
@@ -163,15 +169,7 @@ class BrokerParts:
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
             compaction=CompactionContext(limits, clock, self._common_level),
-            groups=GroupContext(settings.groups, clock, context.random, self._committed),
-            transactions=self.transactions,
-            queues=QueueContext(
-                settings.exchanges,
-                clock,
-                lambda: self.router,
-                lambda: frozenset(one.incarnation for one in self.directory.all()),
-            ),
-            mqtt=MqttContext(settings.mqtt, clock, context.random, self.mqtt_counters),
+            features=self.features,
             site=self.site,
             level=self._common_level,
         )
@@ -265,29 +263,10 @@ class BrokerParts:
             self.catalog, self.registry, self.deletion, self.locator.open_named
         )
         self.leaders = Leaders(self.locator, self.catalog, self.directory, self._placement)
-        self.offset_mirror = OffsetMirror(
-            self.leaders,
-            self.registry,
-            context.send_offsets,
-            OffsetsTopic(self.leaders, context.forwarder, context.clock),
-            context.clock,
-            context.settings.broker_id,
-        )
-        self.transaction_router = TransactionRouter(
-            self.leaders, context.send_step, context.settings.broker_id
-        )
         self.link_server = LinkServer(self.locator, self.topic_lifecycle, self._common_level)
-        self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
-        self.link_server.register(
-            "namespace", QueueAcceptor(self.locator, self.topic_lifecycle).accept
-        )
         self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect
         )
-        self.router: Router = Router(
-            self.links, QueueLocator(self.link_server, self.directory, context.clock)
-        )
-        self.mqtt_links: dict[str, MqttLink] = {}
         self.redrives = Redrives(
             self.locator, context.access, self.internal_topics, self.reauthorizer, context.clock
         )
@@ -335,6 +314,75 @@ class BrokerParts:
             maintenance=self.maintenance,
         )
 
+    def _build_features(self, context: BrokerContext) -> None:
+        """Register each feature with the topics and the links, and create its requests."""
+        requests = RequestContext(
+            settings=context.settings,
+            clock=context.clock,
+            random=context.random,
+            level=self._common_level,
+            access=context.access,
+            reauthorizer=self.reauthorizer,
+            resolver=context.resolver,
+            membership=self.membership,
+            directory=self.directory,
+            catalog=self.catalog,
+            internal_topics=self.internal_topics,
+            locator=self.locator,
+            leaders=self.leaders,
+        )
+        self._add_groups(context, requests)
+        self._add_transactions(context, requests)
+        self._add_queues(context, requests)
+        self._add_mqtt(context, requests)
+
+    def _add_groups(self, context: BrokerContext, requests: RequestContext) -> None:
+        self.offset_mirror = OffsetMirror(
+            self.leaders,
+            self.registry,
+            context.send_offsets,
+            OffsetsTopic(self.leaders, context.forwarder, context.clock),
+            context.clock,
+            context.settings.broker_id,
+        )
+        shared = GroupContext(
+            context.settings.groups, context.clock, context.random, self.offset_mirror.wake
+        )
+        self.features.add(Groups, lambda topic: Groups(topic, shared))
+        self.offset_requests = OffsetRequests(requests)
+
+    def _add_transactions(self, context: BrokerContext, requests: RequestContext) -> None:
+        self.transaction_router = router = TransactionRouter(
+            self.leaders, context.send_step, context.settings.broker_id
+        )
+        self.transactions = shared = TransactionContext(
+            context.settings.transactions, context.clock, context.random, router.route
+        )
+        self.features.add(Transactions, lambda topic: Transactions(topic, shared))
+        self.transaction_requests = TransactionRequests(requests, router)
+
+    def _add_queues(self, context: BrokerContext, requests: RequestContext) -> None:
+        self.router = router = Router(
+            self.links, QueueLocator(self.link_server, self.directory, context.clock)
+        )
+        shared = QueueContext(
+            context.settings.exchanges,
+            context.clock,
+            router,
+            lambda: frozenset(one.incarnation for one in self.directory.all()),
+        )
+        self.features.add(Queues, lambda topic: Queues(topic, shared))
+        acceptor = QueueAcceptor(self.locator, self.topic_lifecycle)
+        self.link_server.register("namespace", acceptor.accept)
+        self.exchange_requests = ExchangeRequests(requests, router)
+
+    def _add_mqtt(self, context: BrokerContext, requests: RequestContext) -> None:
+        self.mqtt_counters = counters = MqttCounters()
+        shared = MqttContext(context.settings.mqtt, context.clock, context.random, counters)
+        self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))
+        self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
+        self.mqtt_requests = MqttRequests(requests, self.links, self.link_server)
+
     def _build_monitoring(self, context: BrokerContext) -> None:
         store, clock, settings = context.store, context.clock, context.settings
         rate = settings.limits.administration.inventory_reads_per_second
@@ -350,16 +398,13 @@ class BrokerParts:
     async def _load(self, name: str, decision: Decision) -> Topic:
         return await self._loader.load(name, decision)
 
-    async def _route(self, step: Step, topics: Sequence[str]) -> Results:
-        return await self.transaction_router.route(step, topics)
+    async def _delayed_topics(self, namespace: str) -> set[str]:
+        return delayed_topics(namespace, (await self.router.topology(namespace)).queues.values())
 
     def _connect(self, address: str, respond: Respond, on_broken: OnEnded) -> Stream:
         if not address:
             return self.link_server.accept_own(respond)
         return self._context.open_link(address, respond, on_broken)
-
-    def _committed(self) -> None:
-        self.offset_mirror.wake()
 
     def _topic_closed(self, topic: Topic) -> None:
         self.registry.remove(topic)

@@ -136,7 +136,7 @@ class BrokerRunner:
         self._parts.takeovers.stop()
         self._parts.leaders.stop()
         self._parts.router.close()
-        for link in [*self._parts.mqtt_links.values()]:
+        for link in [*self._parts.mqtt_requests.links.values()]:
             link.close()
 
     def _running_tasks(self) -> list[asyncio.Task[None]]:

@@ -6,12 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from broker.features.groups.coordinator import GroupContext
-from broker.features.mqtt.context import MqttContext
-from broker.features.queues.context import QueueContext
-from broker.features.transactions.context import TransactionContext
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import CompactionContext
+from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.replication.replica import Site
@@ -40,10 +37,7 @@ class TopicContext:
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext
-    groups: GroupContext
-    transactions: TransactionContext
-    queues: QueueContext
-    mqtt: MqttContext
+    features: FeatureTable
     site: Site
     level: Callable[[], int]
     """Returns the newest version of the storage format that all brokers in the cluster can read."""

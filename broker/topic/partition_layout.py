@@ -168,7 +168,7 @@ class PartitionLayout:
                     who = f"{consumer.name!r}{_at(consumer.host)}, a {kind},"
                     yield f"{who} chooses partitions itself"
         if self._topic.fetcher is not None and self._topic.fetcher.is_in_use:
-            yield "a Kafka consumer chooses partitions itself"
+            yield "a consumer that reads by offset chooses partitions itself"
 
     # --- draining
 

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from broker.api.requests import (
     InitialPosition,
@@ -24,18 +23,13 @@ from broker.api.requests import (
     OpenConsumer,
     SubscriptionKind,
 )
-from broker.features.groups.coordinator import Coordinator
-from broker.features.mqtt.store import MqttStore
-from broker.features.queues.feature import QueueRoles
-from broker.features.transactions.coordinator import TransactionCoordinator
-from broker.features.transactions.participant import Participant
-from broker.features.transactions.transactional_ids import TransactionalIds
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.throttle import topic_limit
+from broker.topic.feature import TopicFeatures
 from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
 from broker.topic.forwarding.topic_queues import TopicQueues
@@ -55,7 +49,7 @@ from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.backlog_quota import BacklogQuota
 from broker.topic.retention.backlog_summary import BacklogSummary
 from broker.topic.retention.expiry_timer import ExpiryTimer
-from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, GROUP, Holds
+from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, Holds
 from broker.topic.retention.memory_keeper import MemoryKeeper
 from broker.topic.retention.retention import Retention
 from broker.topic.retention.truncation import close_ledgers, truncate
@@ -96,9 +90,6 @@ from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
-if TYPE_CHECKING:
-    from broker.features.mqtt.coordinator import MqttCoordinator
-
 _log = logging.getLogger(__name__)
 
 
@@ -134,9 +125,8 @@ class Topic:
         self._on_closed = on_closed
         self.dispatch_rate = RateQueue(topic_limit(policies), clock)
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
-        self.state = TopicState(
-            log, limits, self._restored_subscription, self.fail, context.level, clock
-        )
+        self.features = TopicFeatures(self, context.features)
+        self.state = TopicState(log, self.features, context, self._restored_subscription, self.fail)
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
         self.holds = Holds(self)
@@ -164,15 +154,6 @@ class Topic:
         self.layout = PartitionLayout(self, limits, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.fetcher: Fetcher | None = None
-        self.coordinator: Coordinator | None = None
-        self._group_context = context.groups
-        self.participant: Participant | None = None
-        self.transactions: TransactionCoordinator | None = None
-        self._transactional_ids: TransactionalIds | None = None
-        self._transaction_context = context.transactions
-        self.queues = QueueRoles(self, context.queues)
-        self.mqtt: MqttCoordinator | None = None
-        self._mqtt_context = context.mqtt
         self.memory: MemoryKeeper | None = None
         """Enforces the memory limits of a non-persistent topic. It is None for a persistent
         topic.
@@ -206,7 +187,7 @@ class Topic:
         self.refuse_if_closing()
         await self.replication.load()
         self.refuse_if_closing()
-        self.queues.loaded()
+        self.features.loaded()
         self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded(replicated=subscription.name in self.replication.subscriptions)
@@ -214,14 +195,6 @@ class Topic:
         self.schedule.start()
         self.quota.loaded()
         self.compactor.resume()
-        if self.state.groups.names or self.state.groups.unmirrored:
-            self.open_coordinator()
-        if self.log.transactions.open:
-            self.open_participant()
-        if self.state.transactions.unfinished or self.state.transactions.producers:
-            self.open_transactional_ids()
-        if self.state.mqtt is not None:
-            self.open_mqtt()
         self._expiry_timer.check_soon()
 
     @property
@@ -243,11 +216,8 @@ class Topic:
             or self.compactor.is_running
             or self.is_forwarding
             or (self.fetcher is not None and self.fetcher.waiting)
-            or (self.coordinator is not None and self.coordinator.in_use)
             or self.log.transactions.open
-            or self.state.transactions.unfinished
-            or self.queues.in_use
-            or (self.mqtt is not None and self.mqtt.in_use)
+            or any(one.in_use for one in self.features)
         )
 
     @property
@@ -366,57 +336,11 @@ class Topic:
     # --- clients that read by offset
 
     def open_fetcher(self) -> Fetcher:
+        """Return the object that serves all reads by offset, creating it on first use."""
         self.refuse_if_closing()
         if self.fetcher is None:
             self.fetcher = Fetcher(self, self.state.write, self._clock)
         return self.fetcher
-
-    def open_coordinator(self) -> Coordinator:
-        """Return the coordinator of the consumer groups that this internal topic stores."""
-        self.refuse_if_closing()
-        if self.coordinator is None:
-            state = self.state
-            self.coordinator = Coordinator(self, state.groups, state.write, self._group_context)
-        return self.coordinator
-
-    def group_backlogs(self) -> dict[str, int]:
-        """Return the number of messages after each consumer group's committed offset."""
-        if not self.log.offsets.groups:
-            return {}
-        return {one.name: self.holds.backlog_messages(one) for one in self.holds.of_kind(GROUP)}
-
-    def open_mqtt(self) -> MqttCoordinator:
-        """Return the coordinator of the MQTT sessions that read this topic."""
-        self.refuse_if_closing()
-        if self.mqtt is None:
-            from broker.features.mqtt.coordinator import MqttCoordinator  # not needed for the start
-
-            self.state.mqtt = self.state.mqtt or MqttStore(self.log.stable_ordinal)
-            self.mqtt = MqttCoordinator(self, self.state.mqtt, self._mqtt_context)
-        return self.mqtt
-
-    # --- transactions
-
-    def open_participant(self) -> Participant:
-        self.refuse_if_closing()
-        if self.participant is None:
-            self.participant = Participant(self, self._transaction_context)
-        return self.participant
-
-    def open_transactions(self) -> TransactionCoordinator:
-        """Return the coordinator of the transactions that this internal topic stores."""
-        self.refuse_if_closing()
-        if self.transactions is None:
-            self.transactions = TransactionCoordinator(
-                self, self.state.transactions, self.state.write, self._transaction_context
-            )
-        return self.transactions
-
-    def open_transactional_ids(self) -> TransactionalIds:
-        coordinator = self.open_transactions()
-        if self._transactional_ids is None:
-            self._transactional_ids = TransactionalIds(coordinator)
-        return self._transactional_ids
 
     # --- consumers
 
@@ -658,7 +582,8 @@ class Topic:
         if self.state.subscriptions.get(subscription.name) is subscription:
             del self.state.subscriptions[subscription.name]
             self.forward_queues.forget(subscription.name)
-            self.queues.subscription_deleted(subscription)
+            for feature in self.features:
+                feature.subscription_deleted(subscription)
             self.quota.check_soon()
         self._served.pop(subscription, None)
         subscription.forgotten()
@@ -669,7 +594,8 @@ class Topic:
         """
         self.touch()
         self._expiry_timer.check_soon()
-        self.queues.wake()
+        for feature in self.features:
+            feature.wake()
         self._served.pop(subscription, None)
         if not subscription.durable:
             subscription.close()
@@ -689,8 +615,8 @@ class Topic:
 
     async def messages_erased(self) -> None:
         """Make dispatch forget the entries that it read before compaction erased messages."""
-        if self.mqtt is not None:
-            self.mqtt.read_again()
+        for feature in self.features:
+            feature.messages_erased()
         for subscription in [*self.subscriptions()]:
             await subscription.dispatcher.skip_erased()
 
@@ -737,9 +663,8 @@ class Topic:
         self._notify_scheduled = False
         for subscription in self._served:
             subscription.dispatcher.schedule()
-        self.queues.wake()
-        if self.mqtt is not None:
-            self.mqtt.wake()
+        for feature in self.features:
+            feature.wake()
         if self.fetcher is not None:
             self.fetcher.wake()
 
@@ -799,8 +724,8 @@ class Topic:
         self.replication.follow()
         self.dispatch_rate.follow(topic_limit(policies))
         self.subscribe_rate.follow(policies)
-        if self.queues.own is not None:
-            self.queues.own.follow_policies()
+        for feature in self.features:
+            feature.policies_changed()
         for subscription in self.subscriptions():
             subscription.policies_changed()
         self.quota.check_soon()
@@ -818,10 +743,8 @@ class Topic:
         if self.memory is not None:
             self.memory.log_dropped()
         self.state.forget_sources(self._clock.wall_ms())
-        if self.queues.own is not None:
-            self.queues.own.maintain()
-        if self.mqtt is not None:
-            self.mqtt.maintain()
+        for feature in self.features:
+            feature.maintain()
         self.holds.refresh()
         await self._expire_backlogs()
         self._expiry_timer.check_soon()
@@ -834,10 +757,6 @@ class Topic:
         await self.retention.apply()
         await self.layout.maintain()
         await self.schedule.maintain()
-        if self.coordinator is not None and not self.closing:
-            self.coordinator.maintain()
-        if self._transactional_ids is not None and not self.closing:
-            self._transactional_ids.maintain()
         if self.state.compaction_is_due:
             await self.state.compact()
         if not self.needs_owner:
@@ -979,17 +898,11 @@ class Topic:
         self.schedule.stop()
         if self.memory is not None:
             self.memory.ended()
-        self.queues.close(error)
-        if self.mqtt is not None:
-            self.mqtt.close(error)
+        for feature in self.features:
+            feature.close(error)
         self.publishing.end(error)
         if self.fetcher is not None:
             self.fetcher.wake()
-        if self.coordinator is not None:
-            self.coordinator.close(error)
-        for one in (self.participant, self.transactions):
-            if one is not None:
-                one.close()
         for subscription in self.subscriptions():
             subscription.close()
             subscription.fail(error)

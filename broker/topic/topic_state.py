@@ -7,20 +7,17 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from broker.features.groups.store import GroupStore
-from broker.features.mqtt.records import MqttChanged
-from broker.features.mqtt.store import MqttStore
-from broker.features.queues.records import QueueRecord, QueueStore
-from broker.features.transactions.store import TransactionStore
-from broker.settings import BrokerLimits
+from broker.topic.context import TopicContext
+from broker.topic.feature import TopicFeatures
 from broker.topic.log.holes import LOST, Hole
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.restore_gap import add_gap_if_restored
 from broker.topic.state.deduplication import Deduplication
-from broker.topic.state.offset_records import GroupRecord, PartitionRecord
+from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
+from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import (
@@ -46,15 +43,9 @@ from broker.topic.state.state_records import (
     SubscriptionDeleted,
     Suspected,
     TopicEpoch,
-    decode,
-    encode,
     in_parts,
 )
-from broker.topic.state.transaction_records import (
-    CoordinatorRecord,
-    MessagesReleased,
-    ParticipantRecord,
-)
+from broker.topic.state.transaction_records import MessagesReleased, ParticipantRecord
 from broker.topic.state.transaction_state import Ranges, range_records
 from broker.topic.subscriptions.by_name import Subscriptions
 from broker.topic.subscriptions.subscription import Subscription
@@ -62,7 +53,6 @@ from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.clock import Clock
 from metadata.levels import (
     ABORTED_INPUTS,
     RELEASE_TIMES,
@@ -81,21 +71,22 @@ MakeSubscription = Callable[[SubscriptionCreated], Subscription]
 
 
 class TopicState:
-    """The durable state of one topic: its subscriptions, its producers and its last checkpoint."""
+    """The durable state of one topic: its subscriptions, producers, features and checkpoint."""
 
     def __init__(
         self,
         log: TopicLog,
-        limits: BrokerLimits,
+        features: TopicFeatures,
+        context: TopicContext,
         make: MakeSubscription,
         on_failed: Callable[[MagnetarError], None],
-        level: Callable[[], int],
-        clock: Clock,
     ) -> None:
-        self._clock = clock
+        self._clock = clock = context.clock
         self._log = log
-        self._level = level
-        self._limits = limits
+        self._features = features
+        self._records = context.features.records
+        self._level = context.level
+        self._limits = limits = context.limits
         self._make = make
         self._on_failed = on_failed
         self.subscriptions: Subscriptions[Subscription] = Subscriptions()
@@ -103,10 +94,6 @@ class TopicState:
         self.access = ProducerAccess(limits.waiting_producers_per_topic, clock.wall_ms)
         self.schedule = SchedulePositions(limits)
         self.replication = ReplicationState()
-        self.groups = GroupStore()
-        self.transactions = TransactionStore()
-        self.queues = QueueStore()
-        self.mqtt: MqttStore | None = None
         self._unknown = Ranges()
         """The messages whose transactions the replay did not know, until the next checkpoint."""
         self.checkpoint_position = BEFORE_FIRST
@@ -120,7 +107,7 @@ class TopicState:
         """Replay the state ledger, then the log's entries after the last checkpoint."""
         self._log.offsets.gaps = self._log.gaps
         for data in await self._log.managed.state.replay():
-            self._apply(decode(data))
+            self._apply(self._records.decode(data))
         after = self.checkpoint_position
         while True:
             try:
@@ -191,9 +178,7 @@ class TopicState:
         """
         log = self._log
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
-        acknowledged += [one.offset for one in log.offsets.groups.values()]
-        if self.mqtt is not None:
-            acknowledged.append(self.mqtt.routed_ordinal)
+        acknowledged += [one.used_below for one in self._features]
         ends = log.offsets.start, log.transactions.end_ordinal, log.gaps.end
         log.resume(max([*ends, *acknowledged]), 0)
 
@@ -229,9 +214,8 @@ class TopicState:
                 )
             case PrioritiesMarked():
                 self._log.priorities.apply(record)
-            case MqttChanged():
-                self.mqtt = self.mqtt or MqttStore(record.routed_ordinal)
-                self.mqtt.restore(record)
+            case FeatureRecord():
+                self._features.restore(record)
             case TopicEpoch():
                 self.access.restore(record)
             case ScheduleProgress() | ScheduleSourcesAdvanced():
@@ -262,16 +246,10 @@ class TopicState:
                 subscription = self.subscriptions.get(record.name)
                 if subscription is not None:  # it may have been deleted during the write
                     subscription.restore(record)
-            case _ if isinstance(record, PartitionRecord):
+            case _ if isinstance(record, OffsetRecord):
                 self._log.offsets.apply(record)
-            case _ if isinstance(record, GroupRecord):
-                self.groups.apply(record)
             case _ if isinstance(record, ParticipantRecord):
                 self._log.transactions.restore(record)
-            case _ if isinstance(record, CoordinatorRecord):
-                self.transactions.apply(record)
-            case _ if isinstance(record, QueueRecord):
-                self.queues.apply(record)
             case _:
                 self.replication.apply(record)
 
@@ -308,7 +286,7 @@ class TopicState:
                     one.without_details() if one.has_details else one for one in record.sources
                 ),
             )
-        return encode(record)
+        return self._records.encode(record)
 
     def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
@@ -407,12 +385,9 @@ class TopicState:
         records += self.schedule.snapshot(self._log.fired)
         records += self._log.offsets.snapshot(self._log.end_ordinal)
         records += self._log.priorities.snapshot()
-        records += self.groups.snapshot()
         records += self._log.transactions.snapshot(self._log.end_ordinal)
-        records += self.transactions.snapshot()
-        records += self.queues.snapshot()
-        if self.mqtt is not None:
-            records += self.mqtt.snapshot()
+        for feature in self._features:
+            records += feature.snapshot()
         if self.access.epoch:
             records.append(self.access.record)
         length = self._log_length()

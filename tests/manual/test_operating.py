@@ -6,9 +6,9 @@ import aiohttp
 import pytest
 
 from broker.topic import topic_state
-from broker.topic.state.state_records import decode
 from magnetar import Client, __version__
 from magnetar.errors import MagnetarError
+from tests.broker.records import decode
 from tests.manual.conftest import TOPIC, Server, numbers, publish, receive
 
 FIRST_PARTITION = f"persistent://public/default/{TOPIC}-partition-0"

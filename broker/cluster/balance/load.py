@@ -67,10 +67,9 @@ def _moves_without_loss(topic: Topic) -> bool:
 
     A move is also harmful while a producer waits for exclusive access. The move would disconnect
     the current producers, so the waiting producer could get access and lock them out.
-    MQTT clients would have to connect again, and their wills would be published.
     """
     state = topic.state
-    if topic.mqtt is not None and topic.mqtt.connections:
+    if any(one.prevents_moving for one in topic.features):
         return False
     if state.access.waiting and state.access.state is AccessState.SHARED:
         return False

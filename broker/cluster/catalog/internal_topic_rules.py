@@ -21,6 +21,8 @@ from broker.access.rules import (
 )
 from broker.api.internal_topics import (
     EXCHANGE_PREFIX,
+    QUEUE_SUBSCRIPTION,
+    TOPOLOGY_TOPIC,
     is_offsets_topic,
     is_reserved,
     is_temporary_queue,
@@ -28,9 +30,6 @@ from broker.api.internal_topics import (
     stores_state,
 )
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from broker.features.queues.routing.names import queue_topic, topology_topic
-from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import SUBSCRIPTION
 from magnetar.errors import InvalidTopicName, MagnetarError, OperationTimeout, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.resolver import PolicyResolver
@@ -76,11 +75,12 @@ class InternalTopicRules:
         self,
         catalog: TopicCatalog,
         resolver: PolicyResolver,
-        topology: Callable[[str], Awaitable[Topology]],
+        delayed_topics: Callable[[str], Awaitable[set[str]]],
     ) -> None:
+        """`delayed_topics` returns the topics of a namespace's delayed exchanges."""
         self._catalog = catalog
         self._resolver = resolver
-        self._topology = topology
+        self._delayed_topics = delayed_topics
 
     async def among(self, full_names: Iterable[str]) -> set[str]:
         """Return the names of the internal topics among these.
@@ -126,7 +126,7 @@ class InternalTopicRules:
                     f"{name.full} does not exist, and its name is reserved for an internal topic;"
                     " use another name"
                 )
-        elif operation in _CONSUMING and resource.subscription == SUBSCRIPTION:
+        elif operation in _CONSUMING and resource.subscription == QUEUE_SUBSCRIPTION:
             await self._refuse_taking(name)
 
     async def refused_operations(self, resource: Resource) -> set[str]:
@@ -164,17 +164,16 @@ class InternalTopicRules:
         )
 
     async def _of_delayed_exchanges(self, namespace: str) -> set[str]:
-        if await self._catalog.find(topology_topic(namespace)) is None:
+        if await self._catalog.find(TopicName.parse(f"{namespace}/{TOPOLOGY_TOPIC}")) is None:
             return set()
         try:
             async with asyncio.timeout(TOPOLOGY_TIMEOUT_S):
-                queues = (await self._topology(namespace)).queues.values()
+                return await self._delayed_topics(namespace)
         except TimeoutError:
             raise OperationTimeout(
                 f"cannot read the exchanges of {namespace} within {TOPOLOGY_TIMEOUT_S:g} s; try"
                 " again"
             ) from None
-        return {queue_topic(namespace, one).full for one in queues if one.holds_delayed}
 
 
 def _may_hold_delayed(name: TopicName) -> bool:

@@ -136,16 +136,9 @@ def _refuse_if_used(topic: Topic) -> None:
             f"cannot delete {topic.name}: it has {_described(topic, holds)};"
             f" {holds[0].kind.before_deletion}, or delete the topic by force"
         )
-    if (mqtt := topic.state.mqtt) is not None and mqtt.retained:
-        raise ResourceInUse(
-            f"cannot delete {topic.name}: it has {len(mqtt.retained_by_ordinal):,} retained MQTT"
-            " messages; delete the topic by force"
-        )
-    if topic.state.groups.commits:
-        raise ResourceInUse(
-            f"cannot delete {topic.name}: it stores consumer groups; delete them, or"
-            " delete the topic by force"
-        )
+    for feature in topic.features:
+        if reason := feature.prevents_deletion:
+            raise ResourceInUse(f"cannot delete {topic.name}: {reason}; delete the topic by force")
     if (scheduled := topic.refusal_for_delayed_messages("delete by force")) is not None:
         raise scheduled
     if topic.in_use:

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
+from broker.api.internal_topics import is_temporary_at
 from broker.cluster.ownership.ownership import Probe, ProbeResult, preferred
 from broker.cluster.ownership.placement import Placement
-from broker.features.queues.routing.names import is_temporary_at
 from broker.settings import BrokerLimits
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration

@@ -13,10 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 
+from broker.api.internal_topics import is_temporary_at
 from broker.api.requests import LookupResult, found_here
 from broker.cluster.ownership.memory_ownership import MemoryOwnership
 from broker.cluster.ownership.topic_registry import TopicRegistry
-from broker.features.queues.routing.names import is_temporary_at
 from broker.settings import BrokerLimits
 from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.tail_cache import TailCache

@@ -26,8 +26,8 @@ from broker.features.groups.api import (
     Problem,
 )
 from broker.features.groups.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignment
+from broker.features.groups.records import MemberRemoved, MemberStored
 from broker.settings import GroupLimits
-from broker.topic.state.offset_records import MemberRemoved, MemberStored
 
 
 class AssignedGroup:

@@ -33,17 +33,17 @@ from broker.features.groups.api import (
 )
 from broker.features.groups.assigned_group import AssignedGroup
 from broker.features.groups.group import Group
-from broker.features.groups.store import GroupStore, committed
-from broker.settings import GroupLimits
-from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import OnDone, done
-from broker.topic.state.offset_records import (
+from broker.features.groups.records import (
     GroupDeleted,
     GroupRecord,
     GroupStored,
     MemberRemoved,
     MemberStored,
 )
+from broker.features.groups.store import GroupStore, committed, pending_offsets
+from broker.settings import GroupLimits
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone, done
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -295,7 +295,7 @@ class Coordinator:
         return {
             commit.partition
             for transaction in self._host.log.transactions.open.values()
-            for record in transaction.offsets
+            for record in pending_offsets(transaction)
             if record.group == group
             for commit in record.commits
         }

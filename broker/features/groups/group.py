@@ -25,8 +25,8 @@ from broker.features.groups.api import (
     Problem,
     Synced,
 )
+from broker.features.groups.records import GroupStored
 from broker.settings import GroupLimits
-from broker.topic.state.offset_records import GroupStored
 
 OnJoined = Callable[[Joined | GroupError], None]
 OnSynced = Callable[[Synced | GroupError], None]

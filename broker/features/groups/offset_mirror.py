@@ -19,6 +19,7 @@ from broker.cluster.leaders import Leaders
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.features.groups.api import Commit, MirroredOffset
 from broker.features.groups.coordinator import Coordinator
+from broker.features.groups.feature import Groups
 from broker.features.groups.offsets_topic import OffsetsTopic
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, TopicNotFound
@@ -66,9 +67,9 @@ class OffsetMirror:
             self._due.clear()
             with acting_as(SYSTEM):
                 await all_done(
-                    self._mirror(TopicName.parse(topic.name), topic.coordinator)
+                    self._mirror(TopicName.parse(topic.name), groups.coordinator)
                     for topic in self._registry.all()
-                    if topic.coordinator is not None
+                    if (groups := topic.features.get(Groups)) and groups.coordinator is not None
                 )
 
     async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
@@ -128,7 +129,7 @@ class OffsetMirror:
             topic = await self._leaders.open(name)
             whole = await self._leaders.describe(name.base)
             if offset.topic_created_ms in (whole.created_ms, topic.log.managed.record.created_ms):
-                await topic.open_fetcher().position_group(offset)
+                await topic.features.open(Groups).position(offset)
 
 
 def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, Resource
 from broker.api.internal_topics import GROUP_TOPICS, is_offsets_topic
 from broker.api.requests import NotServing, Principal, TopicDescription
 from broker.cluster.catalog.topic_pattern import TopicPattern
+from broker.features.context import RequestContext
 from broker.features.groups.api import AssignedDescription, GroupDescription
 from broker.features.groups.coordinator import Coordinator, topic_of
-from broker.service.parts import BrokerParts
+from broker.features.groups.feature import Groups
 from broker.topic.fetching.fetcher import Fetcher
 from magnetar.errors import TopicNotFound
 from magnetar.topic import TopicName
@@ -26,15 +26,15 @@ class OffsetRequests:
     consume in its whole namespace, with the group's name as the subscription.
     """
 
-    def __init__(self, parts: BrokerParts, access: AccessControl) -> None:
-        self._parts = parts
-        self._leaders = parts.leaders
-        self._access = access
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
+        self._leaders = context.leaders
+        self._access = context.access
 
     def check_serving(self) -> None:
         """Raise NotServing unless this broker has joined, and all can read what is stored here."""
-        self._parts.membership.check_serving()
-        if self._parts.site.level() < KAFKA_DATA:
+        self._context.membership.check_serving()
+        if self._context.level() < KAFKA_DATA:
             raise NotServing(
                 "cannot serve Kafka's clients yet: a broker runs an older release; wait until ten"
                 " minutes after all brokers were upgraded"
@@ -43,7 +43,7 @@ class OffsetRequests:
     async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
         self.check_serving()
         await self._access.check(principal, operation, resource)
-        await self._parts.internal_topics.check(operation, resource)
+        await self._context.internal_topics.check(operation, resource)
 
     # --- topics
 
@@ -57,8 +57,10 @@ class OffsetRequests:
         """
         await self._authorize(principal, "cluster.get", Resource())
         wanted = TopicPattern(pattern) if pattern else None
-        found = await self._parts.catalog.partitions_by_topic(namespace.tenant, namespace.namespace)
-        internal = await self._parts.internal_topics.among(found)
+        found = await self._context.catalog.partitions_by_topic(
+            namespace.tenant, namespace.namespace
+        )
+        internal = await self._context.internal_topics.among(found)
         names = [*map(TopicName.parse, sorted(found))]
         if wanted is None:
             names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
@@ -100,7 +102,7 @@ class OffsetRequests:
         """Return a group's coordinator, for one request that concerns only that group."""
         await self._authorize(principal, CONSUME, _group_resource(namespace, group))
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
-        return topic.open_coordinator()
+        return topic.features.open(Groups).open_coordinator()
 
     async def list_groups(
         self, principal: Principal, namespace: Resource
@@ -112,7 +114,8 @@ class OffsetRequests:
             with suppress(TopicNotFound):
                 name = await self._leaders.coordinator_topic(_topic(namespace, local))
                 if await self._leaders.is_here(name):
-                    found += (await self._leaders.open(name)).open_coordinator().describe_all()
+                    groups = (await self._leaders.open(name)).features.open(Groups)
+                    found += groups.open_coordinator().describe_all()
         return [
             one
             for one in found

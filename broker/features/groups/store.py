@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit
-from broker.topic.state.offset_records import (
+from broker.features.groups.records import (
     GroupDeleted,
     GroupRecord,
     GroupStored,
@@ -14,7 +14,9 @@ from broker.topic.state.offset_records import (
     MemberStored,
     OffsetsCommitted,
     OffsetsMirrored,
+    OffsetsPending,
 )
+from broker.topic.state.transaction_state import OpenTransaction
 
 COMMITS_PER_RECORD: Final = 200
 
@@ -101,3 +103,8 @@ def committed(group: str, commits: Sequence[Commit]) -> Iterator[OffsetsCommitte
     """Split commits into records of a bounded size."""
     for start in range(0, len(commits), COMMITS_PER_RECORD):
         yield OffsetsCommitted(group, tuple(commits[start : start + COMMITS_PER_RECORD]))
+
+
+def pending_offsets(transaction: OpenTransaction) -> list[OffsetsPending]:
+    """Return the commits that take effect if the transaction is committed."""
+    return [one for one in transaction.attached if isinstance(one, OffsetsPending)]

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from magnetar.errors import CorruptRecord
 
 KIND: Final = 112
@@ -131,7 +132,7 @@ _FIELDS: Final = [[_BY_TYPE[one] for one in get_type_hints(kind).values()] for k
 
 
 @dataclass(frozen=True, slots=True)
-class MqttChanged:
+class MqttChanged(FeatureRecord):
     """A part of a list of changes. They take effect together, with the last part."""
 
     routed_ordinal: int
@@ -163,9 +164,12 @@ def changes_in(data: bytes) -> Iterator[MqttChange]:
         yield _TYPES[number](*[read(reader) for read in _FIELDS[number]])
 
 
-def write_mqtt_record(record: MqttChanged) -> Writer:
+def _write(record: MqttChanged) -> Writer:
     return Writer(KIND).values(record.routed_ordinal, record.is_first, record.is_last, record.data)
 
 
-def read_mqtt_record(data: Reader) -> MqttChanged:
+def _read(data: Reader) -> MqttChanged:
     return MqttChanged(data.number(), bool(data.number()), bool(data.number()), data.blob())
+
+
+FORMAT: Final = RecordFormat(MqttChanged, _write, {KIND: _read})

@@ -8,9 +8,10 @@ from functools import partial
 from broker.access.reauthorization import Session
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.requests import NotPermitted, Principal
+from broker.cluster.links.link import LinkContext
+from broker.cluster.links.server import LinkServer
+from broker.features.context import RequestContext
 from broker.features.mqtt.link import MqttLink
-from broker.service.context import BrokerContext
-from broker.service.parts import BrokerParts
 from magnetar.mqtt_filters import covers, is_topic, split_grant_topic
 from magnetar.topic import TopicName
 
@@ -28,21 +29,29 @@ class Rights:
     is_administrator: bool = False
 
     def allow(self, operation: str, topic_filter: str) -> bool:
+        """Return whether the operation is allowed on all MQTT topics that match the filter."""
         granted = self.filters.get(operation)
         return granted is None or any(covers(one, topic_filter) for one in granted)
 
 
 class MqttRequests:
-    def __init__(self, parts: BrokerParts, context: BrokerContext) -> None:
-        self._parts = parts
+    """The requests of this broker's MQTT clients, and its links to their topics."""
+
+    def __init__(
+        self, context: RequestContext, link_context: LinkContext, server: LinkServer
+    ) -> None:
+        self._context = context
+        self._link_context = link_context
+        self._server = server
+        self.links: dict[str, MqttLink] = {}
         self._access = context.access
         self._resolver = context.resolver
 
     async def authorize(
         self, principal: Principal, topic: TopicName, client_id: str, connection: Session
     ) -> Rights:
-        """Raises Unauthorized if the caller may neither publish nor subscribe to anything."""
-        self._parts.membership.check_serving()
+        """Return a connection's rights. Raises Unauthorized if it has none."""
+        self._context.membership.check_serving()
         access, whole = self._access, Resource.of(topic, SUBSCRIPTION)
         rights = Rights(is_administrator=await access.allows(principal, "topics.delete", whole))
         used: list[tuple[str, Resource]] = []
@@ -66,7 +75,7 @@ class MqttRequests:
             access.refusals.add(principal, LOOKUP, whole, str(error), True)
             raise error
         for operation, resource in used:
-            self._parts.reauthorizer.add(principal, operation, resource, connection)
+            self._context.reauthorizer.add(principal, operation, resource, connection)
         return rights
 
     def refusal(
@@ -81,24 +90,25 @@ class MqttRequests:
         return error
 
     async def max_message_bytes(self, topic: TopicName) -> int:
-        """Raises TopicNotFound if the namespace does not exist."""
+        """Return the topic's max message size. Raises TopicNotFound without its namespace."""
         return (await self._resolver.resolve(topic)).max_message_size_bytes
 
     def link(self, topic: TopicName) -> MqttLink:
-        links = self._parts.mqtt_links
+        """Return the link to a topic's owner, which all clients of that topic share."""
+        links = self.links
         if topic.full not in links:
             find_owner, forget = (
                 partial(self._owner_of, topic),
                 partial(links.__delitem__, topic.full),
             )
-            links[topic.full] = MqttLink(self._parts.links, topic.full, find_owner, forget)
+            links[topic.full] = MqttLink(self._link_context, topic.full, find_owner, forget)
         return links[topic.full]
 
     async def _owner_of(self, topic: TopicName, unreachable: str) -> str:
         """Only a connecting client creates the topic, so that a deleted one stays deleted."""
-        link = self._parts.mqtt_links[topic.full]
+        link = self.links[topic.full]
         create = link.is_busy and (await self._resolver.resolve(topic)).auto_create_topics
-        return await self._parts.link_server.owner_of(topic, unreachable, create=create)
+        return await self._server.owner_of(topic, unreachable, create=create)
 
 
 def _filled_in(template: str, role: str, client_id: str) -> str:

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from broker.features.mqtt.store import MqttStore
 from magnetar.admin.topic_values import MqttStats
 from metadata.gaps import Gaps
-
-if TYPE_CHECKING:
-    from broker.features.mqtt.coordinator import MqttCoordinator
 
 
 def slowest_session(store: MqttStore) -> tuple[int, str]:
@@ -22,11 +17,12 @@ def slowest_session(store: MqttStore) -> tuple[int, str]:
     return min(floors, default=(store.routed_ordinal, ""))
 
 
-def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore, gaps: Gaps) -> MqttStats:
+def mqtt_stats(store: MqttStore, gaps: Gaps, connections: int, problem: str) -> MqttStats:
+    """Count the sessions, their messages and the retained messages."""
     sessions = [one for one in store.sessions.values() if not one.share]
     floor, slowest = slowest_session(store)
     return MqttStats(
-        connections=coordinator.connections,
+        connections=connections,
         sessions=len(sessions),
         subscriptions=sum(len(one.subscriptions) for one in sessions),
         queued_messages=store.queued_messages,
@@ -34,5 +30,5 @@ def mqtt_stats(coordinator: MqttCoordinator, store: MqttStore, gaps: Gaps) -> Mq
         retained_bytes=store.retained_bytes,
         slowest_session=slowest,
         backlog_messages=gaps.count(floor, store.routed_ordinal),
-        problem=coordinator.problem,
+        problem=problem,
     )

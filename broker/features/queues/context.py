@@ -91,7 +91,7 @@ class Owners(Protocol):
 class QueueContext:
     limits: ExchangeLimits
     clock: Clock
-    owners: Callable[[], Owners]
+    owners: Owners
     incarnations: Callable[[], frozenset[str]]
     """Returns those of the registered brokers."""
 

@@ -55,7 +55,7 @@ class TopologyCoordinator:
         name = TopicName.parse(host.name)
         self._namespace = f"{name.tenant}/{name.namespace}"
         self._context = context
-        self._owners = context.owners()
+        self._owners = context.owners
         self.topology = store.open_topology()
         self.leases = Leases(store, host.write_state, context.clock)
         self._finishing: dict[str, asyncio.Task[MagnetarError | None]] = {}

@@ -73,7 +73,7 @@ class ExchangeDeadLetters(DeadLetters):
         self._namespace = namespace
         self._queue = queue
         self._clock = context.clock
-        self._owners = context.owners()
+        self._owners = context.owners
         self._parts: deque[_Part] = deque()
         self._task: asyncio.Task[None] | None = None
         self._backlogs: dict[_Target, _Backlog] = {}

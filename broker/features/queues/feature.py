@@ -2,50 +2,59 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from broker.api.requests import SubscriptionKind
+from broker.features.queues import records
 from broker.features.queues.context import QueueContext
 from broker.features.queues.coordinator import TopologyCoordinator
 from broker.features.queues.owned_queue import OwnedQueue
-from broker.features.queues.records import QueueSet
+from broker.features.queues.records import QueueRecord, QueueSet, QueueStore
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueState
+from broker.topic.feature import TopicFeature
 from broker.topic.on_done import done
 from broker.topic.retention import holds
 from broker.topic.state.offset_records import StartMoved
 from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
 from magnetar.abridge import quoted
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicNotFound
 from metadata.subscriptions import SubscriptionSettings
 
-if TYPE_CHECKING:
-    from broker.topic.topic import Topic
 
+class Queues(TopicFeature):
+    """The queue that a topic is, or the topology that it stores."""
 
-class QueueRoles:
-    __slots__ = ("_context", "_topic", "coordinator", "own")
+    records = records.FORMAT
 
     def __init__(self, topic: Topic, context: QueueContext) -> None:
         self._topic = topic
         self._context = context
+        self._store = QueueStore()
         self.own: OwnedQueue | None = None
         self.coordinator: TopologyCoordinator | None = None
+
+    def restore(self, record: QueueRecord) -> None:
+        self._store.apply(record)
+
+    def snapshot(self) -> Iterator[QueueRecord]:
+        return self._store.snapshot()
 
     @property
     def in_use(self) -> bool:
         return any(one.in_use for one in (self.own, self.coordinator) if one is not None)
 
     def loaded(self) -> None:
-        state = self._topic.state
-        if state.queues.own.queue and (subscription := state.subscriptions.get(SUBSCRIPTION)):
+        subscription = self._topic.state.subscriptions.get(SUBSCRIPTION)
+        if self._store.own.queue and subscription:
             self._start(subscription)
-        if state.queues.topology is not None:
+        if self._store.topology is not None:
             self.open_coordinator()
 
     def _start(self, subscription: Subscription) -> OwnedQueue:
-        self.own = OwnedQueue(self._topic, self._topic.state.queues, subscription, self._context)
+        self.own = OwnedQueue(self._topic, self._store, subscription, self._context)
         self.own.start()
         return self.own
 
@@ -53,20 +62,27 @@ class QueueRoles:
         if self.own is not None:
             self.own.wake()
 
+    def policies_changed(self) -> None:
+        if self.own is not None:
+            self.own.follow_policies()
+
+    def maintain(self) -> None:
+        if self.own is not None:
+            self.own.maintain()
+
     def close(self, error: MagnetarError) -> None:
         for one in (self.own, self.coordinator):
             if one is not None:
                 one.close(error)
 
     def open_coordinator(self) -> TopologyCoordinator:
-        topic = self._topic
-        topic.refuse_if_closing()
+        """Return the coordinator of the topology that this internal topic stores."""
         if self.coordinator is None:
-            self.coordinator = TopologyCoordinator(topic, topic.state.queues, self._context)
+            self.coordinator = TopologyCoordinator(self._topic, self._store, self._context)
         return self.coordinator
 
     def open_queue(self, wanted: Queue) -> OwnedQueue:
-        """Raises TopicNotFound unless the topic is this generation of the queue."""
+        """Return the queue. Raises TopicNotFound unless the topic is this generation of it."""
         self._topic.refuse_if_closing()
         self._topic.touch()
         if self.own is None or self.own.queue.generation != wanted.generation:
@@ -78,7 +94,7 @@ class QueueRoles:
 
         A topic that keeps its messages for its first subscription gives them to the queue.
         """
-        topic, store = self._topic, self._topic.state.queues
+        topic, store = self._topic, self._store
         first_stored = await topic.log.first_stored_ordinal() or 0
         topic.refuse_if_closing()
         if self.own is None or self.own.queue.generation < wanted.generation:
@@ -122,7 +138,7 @@ class QueueRoles:
             and (one.kind, one.name) != (holds.SUBSCRIPTION, SUBSCRIPTION)
             for one in topic.holds.preventing_deletion()
         )
-        return topic.state.queues.own.owns_topic and not has_others
+        return self._store.own.owns_topic and not has_others
 
     def subscription_deleted(self, subscription: Subscription) -> None:
         if self.own is not None and self.own.subscription is subscription:
@@ -130,7 +146,7 @@ class QueueRoles:
             self._stop(error)
             for consumer in [*subscription.consumers]:
                 consumer.end(error)
-            self._topic.state.queues.apply(record := QueueSet(None))
+            self._store.apply(record := QueueSet(None))
             self._topic.write_state(record, lambda _error: None)
             self._delete_acknowledged(subscription.durable_floor)
 

@@ -11,6 +11,7 @@ from broker.cluster.links.session import Handler, LinkSession
 from broker.cluster.topic_locator import TopicLocator
 from broker.features.queues.coordinator import TopologySession
 from broker.features.queues.exchanges.queue_locator import keeper_gone
+from broker.features.queues.feature import Queues
 from broker.features.queues.queue_session import QueueSession
 from broker.features.queues.records import decode_change
 from broker.features.queues.routing.names import queue_topic, topology_topic
@@ -29,7 +30,7 @@ class QueueAcceptor:
         """Open the requested queue, or the namespace's topology if the request names no queue."""
         if not request.queue:
             topic = await self.locator.open(topology_topic(request.namespace), must_exist=True)
-            return TopologySession(topic.queues.open_coordinator(), session)
+            return TopologySession(topic.features.open(Queues).open_coordinator(), session)
         queue = decode_change(request.queue).item
         assert isinstance(queue, Queue)
         if queue.incarnation not in ("", self.locator.membership.me().incarnation):
@@ -39,8 +40,8 @@ class QueueAcceptor:
             queue_topic(request.namespace, queue), must_exist=not is_new
         )
         if request.create:
-            await topic.queues.create_queue(queue)
-        owned = topic.queues.open_queue(queue)
+            await topic.features.open(Queues).create_queue(queue)
+        owned = topic.features.open(Queues).open_queue(queue)
         return QueueSession(owned, session, request.producer_name, partial(self._destroy, topic))
 
     async def _destroy(self, topic: Topic) -> None:
@@ -48,7 +49,7 @@ class QueueAcceptor:
         if topic.memory is not None:
             await topic.delete_subscription(SUBSCRIPTION)
             topic.abandon()
-        elif topic.queues.may_delete_topic:
+        elif topic.features.open(Queues).may_delete_topic:
             await self.lifecycle.delete(topic.name, force=True)
         else:
             await topic.delete_subscription(SUBSCRIPTION)

@@ -59,7 +59,7 @@ class OwnedQueue:
         self.clock = context.clock
         self._namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
-        self._owners = context.owners()
+        self._owners = context.owners
         self.length = QueueLength(subscription, host.log, self.rules)
         self.length_lock = asyncio.Lock()
         self.dead_letters = ExchangeDeadLetters(

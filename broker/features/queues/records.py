@@ -4,23 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import IntEnum, unique
 from typing import Final
 
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
 from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
 
 @dataclass(frozen=True, slots=True)
-class LeasesChanged:
+class LeasesChanged(FeatureRecord):
     """Whether any broker may have a lease on the topology."""
 
     has_leases: bool
 
 
 @dataclass(frozen=True, slots=True)
-class QueueSet:
+class QueueSet(FeatureRecord):
     """The queue that a topic is. None means that it has stopped being one."""
 
     queue: Queue | None
@@ -33,6 +34,7 @@ class QueueSet:
 QueueRecord = Change | LeasesChanged | QueueSet
 
 
+@unique
 class _Kind(IntEnum):
     EXCHANGE = 97
     QUEUE = 98
@@ -75,7 +77,7 @@ class QueueStore:
             yield self.own
 
 
-def write_queue_record(record: QueueRecord) -> Writer:
+def _write(record: QueueRecord) -> Writer:
     match record:
         case Change(Exchange() as one):
             flags = one.durable, one.auto_delete, one.internal
@@ -116,7 +118,7 @@ def _read_binding(data: Reader) -> Binding:
     return Binding(data.text(), data.text(), data.text(), data.blob(), _flag(data))
 
 
-READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
+_READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
     _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
     _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
@@ -124,14 +126,15 @@ READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
     _Kind.QUEUE_UNSET: lambda _data: QueueSet(None),
 }
+FORMAT: Final = RecordFormat(QueueRecord, _write, _READERS)
 
 
 def encode_change(change: Change) -> bytes:
     """Encode a change for another broker, as it is stored."""
-    return bytes(write_queue_record(change).out)
+    return bytes(_write(change).out)
 
 
 def decode_change(data: bytes) -> Change:
-    change = READERS[data[1]](Reader(data))
+    change = _READERS[data[1]](Reader(data))
     assert isinstance(change, Change)
     return change

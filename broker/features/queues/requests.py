@@ -14,14 +14,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from broker.access.control import AccessControl
 from broker.access.reauthorization import Session
 from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
+from broker.features.context import RequestContext
 from broker.features.queues.exchanges.appender import QueueDeleted
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
+from broker.features.queues.exchanges.router import Router
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.names import exchange_topic, named_topic, topology_topic
@@ -37,8 +38,6 @@ from broker.features.queues.routing.values import (
     Queue,
     QueueCounts,
 )
-from broker.service.context import BrokerContext
-from broker.service.parts import BrokerParts
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
 from magnetar.errors import (
@@ -58,19 +57,21 @@ REPLY_PREFIX: Final = f"{REPLY_TO}."
 
 
 class ExchangeRequests:
-    def __init__(self, parts: BrokerParts, context: BrokerContext) -> None:
-        self._parts = parts
-        self._access: AccessControl = context.access
+    """Authorizes these requests, and passes them to the owners."""
+
+    def __init__(self, context: RequestContext, router: Router) -> None:
+        self._context = context
+        self._access = context.access
         self._resolver = context.resolver
         self._clock = context.clock
         self._random = context.random
         self._timeout_s = context.settings.exchanges.timeout_s
-        self.router = parts.router
+        self.router = router
 
     @asynccontextmanager
     async def in_time(self) -> AsyncIterator[None]:
         """Limit the time of requests to owners, and report a deleted queue as not found."""
-        self._parts.membership.check_serving()
+        self._context.membership.check_serving()
         try:
             async with asyncio.timeout(self._timeout_s):
                 yield
@@ -97,7 +98,7 @@ class ExchangeRequests:
         """Like `topology`, for a caller that authorizes the parts that it uses."""
         await self.open_namespace(principal, namespace)
         try:
-            await self._parts.leaders.describe(topology_topic(namespace))
+            await self._context.leaders.describe(topology_topic(namespace))
         except TopicNotFound:
             return Topology()
         async with self.in_time():
@@ -237,7 +238,7 @@ class ExchangeRequests:
 
     async def _is_plain_topic(self, namespace: str, name: str) -> bool:
         """Return whether a topic of this name exists, and is not a queue."""
-        find = partial(self._parts.catalog.find, named_topic(namespace, name))
+        find = partial(self._context.catalog.find, named_topic(namespace, name))
         # A queue is listed for longer than it has its topic, so look before and after.
         return bool(
             await find()
@@ -252,7 +253,7 @@ class ExchangeRequests:
         await self.check_queue(principal, namespace, wanted, is_generated=is_generated)
         async with self.in_time():
             if wanted.is_temporary:
-                wanted = replace(wanted, incarnation=self._parts.membership.me().incarnation)
+                wanted = replace(wanted, incarnation=self._context.membership.me().incarnation)
             while True:  # an equal queue may turn out to be deleted, or to have ended
                 try:
                     return await self._declare(namespace, wanted)
@@ -286,7 +287,7 @@ class ExchangeRequests:
     ) -> None:
         """End a consumer when it loses its permission or its credentials."""
         operation, resource = _for_queue(name, CONSUME), queue_resource(namespace, name)
-        self._parts.reauthorizer.add(principal, operation, resource, use)
+        self._context.reauthorizer.add(principal, operation, resource, use)
 
     async def count(
         self, principal: Principal, namespace: str, name: str, connection: str = ""

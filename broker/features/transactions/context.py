@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from random import Random
 
-from broker.api.transactions import Route
+from broker.features.transactions.api import Route
 from broker.settings import TransactionLimits
 from magnetar.runtime.clock import Clock
 

@@ -10,28 +10,20 @@ from functools import partial
 from typing import Final, Protocol
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
-from broker.api.transactions import (
-    Action,
-    Status,
-    Step,
-    StepResult,
-    StillEnding,
-    TransactionInfo,
-    Use,
-    shown,
-)
+from broker.api.transactions import Status, TransactionInfo, shown
+from broker.features.transactions.api import Action, Step, StepResult, StillEnding, Use
 from broker.features.transactions.context import TransactionContext
-from broker.features.transactions.store import TransactionStore, Unfinished, added
-from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import OnDone, done
-from broker.topic.state.state_records import StateRecord
-from broker.topic.state.transaction_records import (
+from broker.features.transactions.records import (
     CoordinatorRecord,
     TransactionBegun,
     TransactionDecided,
     TransactionFinished,
     UseAdded,
 )
+from broker.features.transactions.store import TransactionStore, Unfinished, added
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.on_done import OnDone, done
+from broker.topic.state.state_records import StateRecord
 from magnetar.errors import (
     InvalidArgument,
     MagnetarError,

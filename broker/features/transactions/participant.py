@@ -9,19 +9,13 @@ from functools import partial
 from typing import Protocol
 
 from broker.api.requests import MessagePosition
-from broker.api.transactions import (
-    Action,
-    ProducerEpoch,
-    Status,
-    Step,
-    StepResult,
-    TransactionInfo,
-    shown,
-)
+from broker.api.transactions import ProducerEpoch, Status, TransactionInfo, shown
 from broker.features.groups.api import Caller, Commit
 from broker.features.groups.coordinator import Coordinator
-from broker.features.groups.store import committed
+from broker.features.groups.records import OffsetsPending
+from broker.features.groups.store import committed, pending_offsets
 from broker.features.transactions import acknowledgements
+from broker.features.transactions.api import Action, Step, StepResult
 from broker.features.transactions.context import TransactionContext
 from broker.features.transactions.coordinator import NO_SUCH_TOPIC
 from broker.topic.log.topic_log import TopicLog
@@ -31,7 +25,6 @@ from broker.topic.state.state_records import StateRecord
 from broker.topic.state.transaction_records import (
     AcknowledgementsPending,
     MessagesReleased,
-    OffsetsPending,
     ParticipantRecord,
     TransactionEnded,
     TransactionJoined,
@@ -69,14 +62,18 @@ class ParticipantHost(Protocol):
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None: ...
 
-    def open_coordinator(self) -> Coordinator: ...
-
 
 class Participant:
-    """Methods return once their result is durable, and raise NotOwner if the topic is closing."""
+    """A topic's part in its open transactions.
 
-    def __init__(self, host: ParticipantHost, context: TransactionContext) -> None:
+    Methods return once their result is durable, and raise NotOwner if the topic is closing.
+    """
+
+    def __init__(
+        self, host: ParticipantHost, groups: Callable[[], Coordinator], context: TransactionContext
+    ) -> None:
         self._host = host
+        self._groups = groups
         self._state = host.log.transactions
         self._context = context
         self._ending: dict[int, asyncio.Task[MagnetarError | None]] = {}
@@ -88,10 +85,13 @@ class Participant:
                 acknowledgements.reserve(subscription, record)
         self._start_resolving(at_once=True)
 
-    async def _store(self, records: Sequence[ParticipantRecord]) -> None:
+    async def _store(self, records: Sequence[ParticipantRecord | OffsetsPending]) -> None:
         """Store records. Without any, wait for the earlier ones, which a retry depends on."""
         for record in records:  # all at once, because a snapshot replaces the earlier records
-            self._state.apply(record)
+            if isinstance(record, OffsetsPending):
+                self._state.open[record.transaction_id].attached.append(record)
+            else:
+                self._state.apply(record)
         for record in records[:-1]:
             self._host.write_state(record, lambda _error: None)
         if records:
@@ -100,6 +100,7 @@ class Participant:
             await self._host.write_checkpoint()
 
     async def join(self, info: TransactionInfo) -> None:
+        """Open a transaction in this topic. Raises InvalidArgument if too many are open."""
         self._host.refuse_if_closing()
         is_new = self._state.may_join(info.transaction_id)
         if is_new and len(self._state.open) >= (limit := self._context.limits.max_open):
@@ -157,7 +158,7 @@ class Participant:
     def _current(
         self, records: Sequence[AcknowledgementsPending]
     ) -> Iterator[tuple[Subscription, AcknowledgementsPending]]:
-        """Yield the records whose subscriptions were neither deleted nor moved since."""
+        """Yield each record with its subscription, unless a deletion or a seek has outdated it."""
         for record in records:
             found = self._host.subscription_named(record.cursor.name)
             if found and not found.deleted and acknowledgements.cursor_id(found) == record.cursor:
@@ -175,12 +176,12 @@ class Participant:
         self, producer: ProducerEpoch, group: str, caller: Caller, commits: Sequence[Commit]
     ) -> None:
         """Make a group's offsets pending. Raises GroupError or TransactionAborted."""
-        stamped = self._host.open_coordinator().check_pending(group, caller, commits)
+        stamped = self._groups().check_pending(group, caller, commits)
         if (transaction := self._state.of_producer(producer)) is None:
             await self._host.write_checkpoint()
             raise TransactionAborted("the producer has no open transaction with this group")
         transaction_id = transaction.info.transaction_id
-        known = sum(len(one.commits) for one in transaction.offsets)
+        known = sum(len(one.commits) for one in pending_offsets(transaction))
         if known + len(commits) > (limit := self._context.limits.max_acknowledged_entries):
             raise InvalidArgument(
                 f"a transaction cannot commit more than {limit:,} offsets (setting"
@@ -193,6 +194,7 @@ class Participant:
     # --- ending
 
     async def end(self, transaction_id: int, status: Status) -> None:
+        """Apply the coordinator's decision. A transaction that is not open here is ignored."""
         self._host.refuse_if_closing()
         if (transaction := self._state.open.get(transaction_id)) is None:
             await self._host.write_checkpoint()  # another owner may have joined it (X4)
@@ -254,10 +256,10 @@ class Participant:
             subscriptions[subscription] = None
         await all_done(one.flushed() for one in subscriptions)
         latest: dict[str, dict[str, Commit]] = {}
-        for offsets in transaction.offsets:
+        for offsets in pending_offsets(transaction):
             latest.setdefault(offsets.group, {}).update((x.partition, x) for x in offsets.commits)
         for group, commits in latest.items():
-            self._host.open_coordinator().apply_pending(group, commits.values())
+            self._groups().apply_pending(group, commits.values())
 
     # --- transactions whose coordinator is silent
 
@@ -293,6 +295,7 @@ class Participant:
                 await self.end(info.transaction_id, result.status)
 
     def close(self) -> None:
+        """Stop the tasks. The next owner asks the coordinators about the open transactions."""
         for task in (self._resolving, *self._ending.values()):
             if task is not None:
                 task.cancel()

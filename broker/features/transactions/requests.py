@@ -7,27 +7,26 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.api.requests import MessagePosition, Principal
-from broker.api.transactions import (
+from broker.api.transactions import Status, TransactionInfo, shown
+from broker.features.context import RequestContext
+from broker.features.groups.coordinator import topic_of
+from broker.features.transactions.api import (
     PULSAR_NAMESPACE,
     Action,
-    Status,
     Step,
     StepResult,
     TransactionalIdDescription,
     TransactionHandle,
-    TransactionInfo,
     Use,
-    shown,
 )
-from broker.features.groups.coordinator import topic_of
 from broker.features.transactions.coordinator import check_timeout
+from broker.features.transactions.feature import Transactions
 from broker.features.transactions.participant import Participant
+from broker.features.transactions.router import TransactionRouter
 from broker.features.transactions.transactional_ids import TransactionalIds
-from broker.service.parts import BrokerParts
 from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
@@ -54,14 +53,15 @@ class TransactionRequests:
     namespace.
     """
 
-    def __init__(self, parts: BrokerParts, access: AccessControl) -> None:
-        self._parts = parts
-        self._leaders = parts.leaders
-        self._access = access
+    def __init__(self, context: RequestContext, router: TransactionRouter) -> None:
+        self._context = context
+        self._router = router
+        self._leaders = context.leaders
+        self._access = context.access
 
     async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
-        self._parts.membership.check_serving()
-        if self._parts.site.level() < TRANSACTIONS:
+        self._context.membership.check_serving()
+        if self._context.level() < TRANSACTIONS:
             raise NotSupported(
                 "cannot use transactions yet: a broker runs an older release; wait until ten"
                 " minutes after all brokers were upgraded"
@@ -77,22 +77,22 @@ class TransactionRequests:
     async def begin_without_topic(self, principal: Principal, timeout_ms: int) -> TransactionHandle:
         """Begin a transaction of any role in `PULSAR_NAMESPACE`, which is created on first use."""
         await self._authorize(principal, "cluster.get", Resource())
-        check_timeout(timeout_ms, self._parts.transactions.limits.max_timeout_ms)
+        check_timeout(timeout_ms, self._context.settings.transactions.max_timeout_ms)
         namespace = Resource.named(namespace=PULSAR_NAMESPACE)
-        await self._parts.catalog.obtain_namespace(namespace.tenant, namespace.namespace)
+        await self._context.catalog.obtain_namespace(namespace.tenant, namespace.namespace)
         return await self._begin(principal, namespace, timeout_ms)
 
     async def pulsar_endpoint(self, principal: Principal) -> str:
         """Return the gRPC address of a broker that serves Pulsar's clients, preferably this one."""
-        self._parts.membership.check_serving()
+        self._context.membership.check_serving()
         await self._access.check(principal, "cluster.get", Resource())
-        brokers = self._parts.membership.me(), *self._parts.directory.all()
+        brokers = self._context.membership.me(), *self._context.directory.all()
         return str(next((x for x in brokers if PULSAR in x.more_addresses), brokers[0]).address)
 
     async def _begin(
         self, principal: Principal, namespace: Resource, timeout_ms: int
     ) -> TransactionHandle:
-        name = _coordinator(namespace, _hash(self._parts.membership.me().broker_id))
+        name = _coordinator(namespace, _hash(self._context.membership.me().broker_id))
         info = TransactionInfo(role=principal.role, timeout_ms=max(timeout_ms, 0))
         result = await self._ask(name, Step(Action.BEGIN, info))
         return TransactionHandle(f"{name.tenant}/{name.namespace}", result.transaction_id)
@@ -108,7 +108,7 @@ class TransactionRequests:
         self, principal: Principal, transaction: TransactionHandle, uses: Sequence[Use]
     ) -> None:
         """Like `add`, and store the reasons for `describe`."""
-        if len(uses) > (limit := self._parts.transactions.limits.max_partitions):
+        if len(uses) > (limit := self._context.settings.transactions.max_partitions):
             raise InvalidArgument(
                 f"a transaction cannot have {len(uses):,} topics and subscriptions; the limit is"
                 f" {limit:,} (setting transactions.max_partitions)"
@@ -119,7 +119,7 @@ class TransactionRequests:
         await self._step(principal, transaction, Action.ADD, names, uses)
 
     async def describe(self, principal: Principal, transaction: TransactionHandle) -> StepResult:
-        """Describe an unfinished transaction of any role, to a superuser."""
+        """Return an unfinished transaction's state, whoever began it. Only a superuser may ask."""
         await self._authorize(principal, "cluster.state", Resource())
         return await self._step(principal, transaction, Action.DESCRIBE)
 
@@ -159,11 +159,11 @@ class TransactionRequests:
         return await self._ask(name, Step(action, info, topics, uses))
 
     async def _ask(self, coordinator: TopicName, step: Step) -> StepResult:
-        clock = self._parts.site.clock
+        clock = self._context.clock
         deadline_s = clock.monotonic_s() + RETRY_FOR_S
         while True:
             topic = (await self._leaders.coordinator_topic(coordinator)).full
-            result = (await self._parts.transaction_router.route(step, [topic]))[topic]
+            result = (await self._router.route(step, [topic]))[topic]
             if not isinstance(result, MagnetarError):
                 return result
             if not isinstance(result, RETRYABLE) or clock.monotonic_s() >= deadline_s:
@@ -186,15 +186,16 @@ class TransactionRequests:
         """
         name = TopicName.parse(topic)
         await self._authorize(principal, CONSUME, Resource.of(name, subscription))
-        if len(individual) > (limit := self._parts.site.limits.acknowledge_positions):
+        if len(individual) > (limit := self._context.settings.limits.acknowledge_positions):
             raise InvalidArgument(
                 f"too many messages in one acknowledgement: the limit is {limit:,} (setting"
                 " acknowledge_positions)"
             )
-        opened = await self._parts.locator.open(name, must_exist=True)
+        opened = await self._context.locator.open(name, must_exist=True)
         if (found := opened.subscription_named(subscription, member)) is None:
             raise SubscriptionNotFound(f"{name.full} has no subscription {subscription!r}")
-        await opened.open_participant().acknowledge(transaction_id, found, individual, cumulative)
+        participant = opened.features.open(Transactions).open_participant()
+        await participant.acknowledge(transaction_id, found, individual, cumulative)
 
     # --- Kafka's producers, which need the permission to produce in their whole namespace
 
@@ -209,7 +210,8 @@ class TransactionRequests:
     ) -> TransactionalIds:
         """Return the coordinator of an id, for one request that concerns only that id."""
         name = await self._topic_of(principal, namespace, transactional_id)
-        return (await self._leaders.open_hidden(name)).open_transactional_ids()
+        topic = await self._leaders.open_hidden(name)
+        return topic.features.open(Transactions).open_transactional_ids()
 
     async def _topic_of(self, principal: Principal, namespace: Resource, name: str) -> TopicName:
         await self._authorize(principal, PRODUCE, namespace)
@@ -227,9 +229,8 @@ class TransactionRequests:
             with suppress(TopicNotFound):
                 name = await self._leaders.coordinator_topic(_coordinator(namespace, number))
                 if await self._leaders.is_here(name):
-                    found += (
-                        (await self._leaders.open(name)).open_transactional_ids().describe_all()
-                    )
+                    feature = (await self._leaders.open(name)).features.open(Transactions)
+                    found += feature.open_transactional_ids().describe_all()
         return found
 
     async def group_topic(self, principal: Principal, namespace: Resource, group: str) -> TopicName:
@@ -244,7 +245,8 @@ class TransactionRequests:
         self, principal: Principal, namespace: Resource, group: str
     ) -> Participant:
         name = await self.group_topic(principal, namespace, group)
-        return (await self._leaders.open_hidden(name)).open_participant()
+        topic = await self._leaders.open_hidden(name)
+        return topic.features.open(Transactions).open_participant()
 
 
 def _hash(name: str) -> int:

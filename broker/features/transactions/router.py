@@ -10,8 +10,10 @@ from typing import Final
 from broker.access.context import acting_as
 from broker.api.internal_topics import GROUP_TOPICS
 from broker.api.requests import SYSTEM
-from broker.api.transactions import Action, Status, Step, StepResult
+from broker.api.transactions import Status
 from broker.cluster.leaders import Leaders
+from broker.features.transactions.api import Action, Step, StepResult
+from broker.features.transactions.feature import Transactions
 from magnetar.concurrency.together import all_done
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.topic import TopicName
@@ -86,26 +88,29 @@ class TransactionRouter:
         action, info = step.action, step.transaction
         creates = action is Action.BEGIN or (action is Action.JOIN and name.local in GROUP_TOPICS)
         topic = await (self._leaders.open_hidden if creates else self._leaders.open)(name)
+        feature = topic.features.open(Transactions)
         status = Status.COMMITTED if action in (Action.COMMIT, Action.APPLY) else Status.ABORTED
         match action:
             case Action.BEGIN:
-                return StepResult(await topic.open_transactions().begin(info.role, info.timeout_ms))
+                return StepResult(
+                    await feature.open_coordinator().begin(info.role, info.timeout_ms)
+                )
             case Action.ADD:
-                await topic.open_transactions().add(
+                await feature.open_coordinator().add(
                     info.transaction_id, info.role, step.participants, step.uses
                 )
             case Action.DESCRIBE:
-                return await topic.open_transactions().describe(info.transaction_id)
+                return await feature.open_coordinator().describe(info.transaction_id)
             case Action.COMMIT | Action.ABORT:
-                await topic.open_transactions().end(info.transaction_id, info.role, status)
+                await feature.open_coordinator().end(info.transaction_id, info.role, status)
             case Action.RESOLVE:
                 return StepResult(
-                    status=await topic.open_transactions().status_of(info.transaction_id)
+                    status=await feature.open_coordinator().status_of(info.transaction_id)
                 )
             case Action.JOIN:
-                await topic.open_participant().join(info)
+                await feature.open_participant().join(info)
             case Action.APPLY | Action.DISCARD:
-                await topic.open_participant().end(info.transaction_id, status)
+                await feature.open_participant().end(info.transaction_id, status)
         return StepResult()
 
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from broker.api.transactions import NO_PRODUCER, Status, TransactionInfo, Use
-from broker.topic.state.transaction_records import (
+from broker.api.transactions import NO_PRODUCER, Status, TransactionInfo
+from broker.features.transactions.api import Use
+from broker.features.transactions.records import (
     CoordinatorRecord,
     ParticipantsAdded,
     ProducerStored,

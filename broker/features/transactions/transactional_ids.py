@@ -8,18 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from broker.api.transactions import (
-    NO_PRODUCER,
-    ProducerEpoch,
-    Status,
+from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status, TransactionInfo
+from broker.features.transactions.api import (
     StillEnding,
     TransactionalIdDescription,
-    TransactionInfo,
     UnknownProducer,
 )
 from broker.features.transactions.coordinator import TransactionCoordinator
+from broker.features.transactions.records import ProducerStored
 from broker.features.transactions.store import Unfinished
-from broker.topic.state.transaction_records import ProducerStored
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, ProducerFenced
 

@@ -9,7 +9,9 @@ from typing import Final
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from broker.features.mqtt.feature import Mqtt
 from broker.features.queues.dead_letters import ExchangeDeadLetters
+from broker.features.transactions.feature import count_unfinished
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.dispatch_metrics import dispatch_metrics
 from broker.protocols.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
@@ -227,7 +229,7 @@ def _of_topics(topics: list[Topic]) -> dict[str, Value]:
         "pending_publish_bytes": sum(one.publishing.pending_bytes for one in topics),
         "blocked_topics": sum(one.log.managed.blocked_reason is not None for one in topics),
         "stored_bytes": sum(one.log.managed.size_bytes for one in topics),
-        "unfinished_transactions": sum(len(one.state.transactions.unfinished) for one in topics),
+        "unfinished_transactions": sum(map(count_unfinished, topics)),
         "unstable_messages": sum(
             one.log.messages_between(one.log.stable_ordinal, one.log.end_ordinal) for one in topics
         ),
@@ -261,10 +263,11 @@ def _of_queues(broker: Broker, subscriptions: Sequence[Subscription]) -> dict[st
 
 
 def _of_mqtt(broker: Broker, topics: list[Topic]) -> dict[str, Value]:
-    stores = [one.state.mqtt for one in topics if one.state.mqtt is not None]
+    features = [found for one in topics if (found := one.features.get(Mqtt))]
+    stores = [one.store for one in features]
     counters = asdict(broker.parts.mqtt_counters)
     return {
-        "mqtt_connections": sum(one.mqtt.connections for one in topics if one.mqtt is not None),
+        "mqtt_connections": sum(one.connections for one in features),
         "mqtt_sessions": sum(len(one.sessions) for one in stores),
         "mqtt_queued_messages": sum(one.queued_messages for one in stores),
         "mqtt_retained_bytes": sum(one.retained_bytes for one in stores),

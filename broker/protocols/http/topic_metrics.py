@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar, cast
 
+from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
 from broker.settings import MetricLimits
 from broker.topic.meters import Meters
-from broker.topic.retention.backlog_summary import group_backlogs_of
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -88,7 +88,7 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     ),
     "topic_group_backlog_messages": _of_topics(
         "Messages after the committed offsets of Kafka consumer groups.",
-        lambda one: sum(one.group_backlogs().values()),
+        lambda one: sum(group_backlogs(one).values()),
     ),
     "topic_backlog_bytes": _of_topics(
         "Size of the backlog, as the backlog quota counts it.",
@@ -226,7 +226,7 @@ class TopicSnapshot:
             self.series.setdefault(labels, Series(meters, [])).topics.append(topic)
             if meters.topic:
                 named += topic.state.subscriptions.values()
-                groups += [(size, (*labels, name)) for name, size in topic.group_backlogs().items()]
+                groups += [(size, (*labels, name)) for name, size in group_backlogs(topic).items()]
         self.subscriptions: dict[Labels, Subscription] = {
             (one.meters.namespace, one.topic_name, _subscription_label(one.name)): one
             for one in heapq.nlargest(max_subscriptions, named, lambda one: one.backlog_messages)
@@ -252,7 +252,7 @@ class TopicSnapshot:
         stored = (one for one in topics if one[1].size_bytes or one[1].backlog_messages)
         for name, state in sorted(stored, key=lambda one: -one[1].backlog_messages):
             namespace = name.removeprefix("persistent://").rpartition("/")[0]
-            groups = group_backlogs_of(state)
+            groups = unloaded_group_backlogs(state)
             if (topics_left := topics_left - 1) >= 0:
                 labels: Labels = namespace, name
                 for one in state.backlogs[: max(subscriptions_left, 0)]:

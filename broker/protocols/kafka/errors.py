@@ -8,8 +8,8 @@ from typing import Final
 
 from broker.api.request_limits import shortened
 from broker.api.requests import ChecksumMismatch, NotPermitted, OffsetOutOfRange
-from broker.api.transactions import StillEnding, UnknownProducer
 from broker.features.groups.api import GroupError, Problem
+from broker.features.transactions.api import StillEnding, UnknownProducer
 from broker.topic.publishing.strict_ids import OutOfOrder, StaleEpoch
 from magnetar import errors
 from tenants.errors import PolicyError

@@ -10,6 +10,7 @@ from broker.protocols.kafka.codec import varint
 from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, Flag, kafka
 from magnetar.entry.convert import NULL_PROPERTY
+from magnetar.entry.foreign import kafka_part
 from magnetar.entry.headers import TAG_PROPERTY, Header, properties_of
 
 _START: Final = struct.Struct(">qii")
@@ -28,8 +29,8 @@ def batch_of(fetched: Fetched) -> Sequence[bytes | memoryview]:
     abort has removed. It therefore needs no list of aborted transactions.
     """
     offsets = fetched.offsets
-    if (whole := fetched.kafka_batch()) is not None:
-        batch = whole[0]  # the checksum covers none of the three fields
+    if (whole := fetched.whole_batch()) and (batch := kafka_part(*whole)) is not None:
+        # The checksum covers none of the three fields.
         start = _START.pack(offsets.start, len(batch) - kafka.SIZE_FROM, _NO_EPOCH)
         return start, batch[_START.size :]
     if not fetched.entry.present:

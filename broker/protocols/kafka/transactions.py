@@ -7,7 +7,8 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.api.requests import NotPermitted
-from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status, TransactionalIdDescription
+from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status
+from broker.features.transactions.api import TransactionalIdDescription
 from broker.features.transactions.transactional_ids import TransactionalIds
 from broker.protocols.kafka.client import Client, is_visible
 from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, Code, Refusal, code_of

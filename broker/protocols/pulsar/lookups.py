@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from broker.access.rules import Resource
-from broker.api.transactions import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
+from broker.features.transactions.api import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.link import Link

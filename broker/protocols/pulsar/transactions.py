@@ -10,13 +10,12 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from broker.api.requests import NotServing
-from broker.api.transactions import (
+from broker.api.transactions import Status, shown
+from broker.features.transactions.api import (
     PULSAR_COORDINATORS,
     PULSAR_NAMESPACE,
-    Status,
     TransactionHandle,
     Use,
-    shown,
 )
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.errors import (

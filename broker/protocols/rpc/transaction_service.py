@@ -10,7 +10,8 @@ from typing import Any
 import grpc
 
 from broker.api.requests import Principal
-from broker.api.transactions import Status, TransactionHandle
+from broker.api.transactions import Status
+from broker.features.transactions.api import TransactionHandle
 from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.pull_service import RELAY_SLACK_S, Request, parsed
 from broker.protocols.rpc.relay import Relay

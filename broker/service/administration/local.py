@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.half_messages import LocalHalfMessages
 from broker.service.administration.listing import page_of
@@ -89,7 +90,7 @@ class LocalTopics:
     async def _refuse_unfinished_transactions(self, topic: str) -> None:
         """Keep a coordinator that can be loaded, since its participants may be in any namespace."""
         with suppress(LedgerError, StorageError, OperationTimeout):
-            if (await self._broker.existing_topic(topic)).state.transactions.unfinished:
+            if count_unfinished(await self._broker.existing_topic(topic)):
                 raise ResourceInUse(
                     f"cannot delete {topic}: it coordinates unfinished transactions; commit or"
                     " abort them, or wait for their timeout"

@@ -25,7 +25,7 @@ from broker.service.administration.search.values import (
 )
 from broker.service.administration.stats import topic_stats, unloaded_stats
 from broker.service.broker import Broker
-from broker.service.doctor.hold_rules import KINDS, is_lagging
+from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
 from broker.service.doctor.topic_rules import UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
@@ -195,6 +195,6 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
     lags_s += (
         (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
         for one in topic.backlogs.stats()
-        if one.kind in KINDS
+        if one.kind not in OTHER_KINDS
     )
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)

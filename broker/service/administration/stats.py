@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from broker.api.requests import SubscriptionKind
-from broker.features.mqtt.stats import mqtt_stats
+from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
+from broker.features.mqtt.feature import Mqtt
 from broker.service.administration.merging import group_of_members
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.retention import space_report
-from broker.topic.retention.backlog_summary import SHOWN_HOLDS, group_backlogs_of
+from broker.topic.retention.backlog_summary import SHOWN_HOLDS
 from broker.topic.retention.holds import SUBSCRIPTION
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.subscription import Subscription
@@ -83,10 +84,8 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
         draining=_draining(topic),
-        groups=tuple(GroupStats(*one) for one in sorted(topic.group_backlogs().items())),
-        mqtt=mqtt_stats(topic.mqtt, topic.state.mqtt, topic.log.gaps)
-        if topic.mqtt and topic.state.mqtt
-        else None,
+        groups=tuple(GroupStats(*one) for one in sorted(group_backlogs(topic).items())),
+        mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=topic.backlogs.stats(),
     )
 
@@ -119,7 +118,7 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
         topic,
         storage_bytes=state.size_bytes,
         subscriptions=subscriptions,
-        groups=tuple(GroupStats(*one) for one in sorted(group_backlogs_of(state).items())),
+        groups=tuple(GroupStats(*one) for one in sorted(unloaded_group_backlogs(state).items())),
         holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),
     )
 

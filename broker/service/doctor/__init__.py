@@ -7,5 +7,5 @@ statistics.
 - `server_rules`: brokers, bookies, ledgers and peer clusters
 - `topic_rules`: why producers wait, and why space is not freed
 - `subscription_rules`: why consumers get no messages
-- `hold_rules`: groups, MQTT sessions and transactions that hold messages too long
+- `hold_rules`: clients and features that hold messages too long
 """

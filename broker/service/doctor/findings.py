@@ -48,6 +48,7 @@ class Code(StrEnum):
     MESSAGES_FAILING = auto()
     CONSUMERS_SLOW = auto()
     GROUP_LAGS = auto()
+    MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()
     COMPACTION_FAILING = auto()
     CONFIGS_OUTDATED = auto()

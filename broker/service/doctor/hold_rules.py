@@ -1,4 +1,4 @@
-"""Finds the consumer groups, MQTT sessions and transactions that hold a topic's messages too long.
+"""Finds the clients and features that hold a topic's messages too long.
 
 Subscriptions and peers have rules of their own, which know more about them.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from broker.features.groups.feature import GROUP
+from broker.features.mqtt.feature import MQTT_SESSION
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
@@ -17,13 +19,20 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
-from broker.topic.retention.holds import GROUP, MQTT_SESSION, TRANSACTION
+from broker.topic.retention.holds import (
+    COMPACTION,
+    FIRST_SUBSCRIPTION,
+    PEER,
+    SUBSCRIPTION,
+    TRANSACTION,
+)
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import HoldStats, TopicStats
 
 MQTT_BACKLOG_MESSAGES: Final = 100_000
 """Devices are often offline for long, so only the size of a session's backlog counts."""
-KINDS: Final = (GROUP.code, MQTT_SESSION.code, TRANSACTION.code)
+OTHER_KINDS: Final = (SUBSCRIPTION.code, PEER.code, FIRST_SUBSCRIPTION.code, COMPACTION.code)
+"""The kinds that this module leaves out. Nobody waits for the last two."""
 END_TRANSACTION: Final = "make its producer commit or abort it, or wait for its timeout"
 
 
@@ -32,11 +41,11 @@ def is_lagging(hold: HoldStats, now_ms: int) -> bool:
     if hold.kind == MQTT_SESSION.code:
         return bool(hold.name) and hold.backlog_messages >= MQTT_BACKLOG_MESSAGES
     is_old = 0 < hold.oldest_backlog_ms <= now_ms - LAGGING_S * 1000
-    return is_old and hold.kind in KINDS
+    return is_old and hold.kind not in OTHER_KINDS
 
 
 def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
-    """Yield a warning for each lagging group, MQTT session and transaction."""
+    """Yield a warning for each lagging hold. A kind without a rule gets a general one."""
     name = short_name(stats.topic)
     show = magnetar("admin topics stats", name)
     for hold in (one for one in stats.holds if is_lagging(one, now_ms)):
@@ -63,7 +72,7 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
                 "start or add its consumers; or, if nobody needs these messages, delete the group",
                 show,
             )
-        else:
+        elif hold.kind == TRANSACTION.code:
             yield Finding(
                 WARNING,
                 Code.TRANSACTION_OPEN,
@@ -72,3 +81,20 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
                 END_TRANSACTION,
                 show,
             )
+        else:
+            yield Finding(
+                WARNING,
+                Code.MESSAGES_HELD,
+                f"{described(hold)} of {name} is {messages} and {age} behind",
+                "the topic keeps them for it"
+                if hold.keeps_messages
+                else "retention may delete them before it has read them",
+                "let it continue; or, if nobody needs these messages, remove it",
+                show,
+            )
+
+
+def described(hold: HoldStats) -> str:
+    """Return the kind and the name of a hold, also for a kind that this broker does not know."""
+    nouns = {one.code: one.noun for one in (GROUP, MQTT_SESSION)}
+    return f"{nouns.get(hold.kind, hold.kind.replace('_', ' '))} {hold.name!r}"

@@ -18,7 +18,7 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
-from broker.topic.retention.holds import GROUP, MQTT_SESSION, PEER, SUBSCRIPTION
+from broker.topic.retention.holds import PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
 
@@ -93,12 +93,12 @@ def _of_quota(stats: TopicStats, quota: QuotaStats, holds: tuple[HoldStats, ...]
     slowest = next(
         (one for one in stats.subscriptions if one.name == quota.slowest_subscription), None
     )
-    kinds = {one.code: one for one in (SUBSCRIPTION, GROUP, MQTT_SESSION, PEER)}
-    largest = next((x for x in holds if x.keeps_messages and x.name and x.kind in kinds), None)
+    keeping = (x for x in holds if x.keeps_messages and x.name and x.kind != TRANSACTION.code)
+    largest = next(keeping, None)
     if largest is not None and largest.kind == PEER.code:
         cause = f"replication to {largest.name} lags"
     elif largest is not None and largest.kind != SUBSCRIPTION.code:
-        cause = f"{kinds[largest.kind].noun} {largest.name!r} is behind"
+        cause = f"{hold_rules.described(largest)} is behind"
     elif slowest is not None and slowest.backlog_messages:
         state = "is too slow" if slowest.consumers else "has no consumer"
         cause = f"subscription {slowest.name!r} {state}"

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from broker.api.requests import InitialPosition, OffsetOutOfRange
-from broker.features.groups.api import MirroredOffset
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
 from broker.topic.log.holes import LOST
@@ -16,12 +15,12 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.rate_queue import RateQueue
-from broker.topic.state.offset_records import GroupPositioned, PartitionRecord, StartMoved
+from broker.topic.state.offset_records import StartMoved
 from broker.topic.state.state_records import StateRecord
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
-from magnetar.entry import EntryView, indexes_of, parse_header, parse_prefix
-from magnetar.entry.foreign import kafka_part
+from magnetar.entry import EntryHeader, EntryView, indexes_of, parse_header, parse_prefix
+from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.runtime.clock import Clock, yield_to_loop
 
 MAX_POSITIONS: Final = 256
@@ -60,12 +59,12 @@ class Fetched(NamedTuple):
     def offsets(self) -> range:
         return range(self.entry.first_ordinal, self.entry.end_ordinal)
 
-    def kafka_batch(self) -> tuple[memoryview, int] | None:
-        """Return a Kafka producer's whole batch and its highest timestamp, or else None."""
+    def whole_batch(self) -> tuple[memoryview, EntryHeader] | None:
+        """Return the stored batch and its header, or None if any of its messages was removed."""
+        if self.entry.removed:
+            return None
         batch = parse_prefix(self.entry.body)[1]
-        header = parse_header(batch)
-        found = None if self.entry.removed else kafka_part(batch, header)
-        return None if found is None else (found, header.publish_time_ms)
+        return batch, parse_header(batch)
 
     def messages(self) -> tuple[EntryView, list[int]]:
         """Return a view, and the indexes of the remaining messages. Raises InvalidFrame."""
@@ -231,21 +230,9 @@ class Fetcher:
         if not 0 <= offset <= self.end_offset:
             await self._host.write_checkpoint()
             await self._check_range(offset)
-        await self._store(StartMoved(offset))
+        self._offsets.apply(moved := StartMoved(offset))  # first, for a snapshot in between
+        await done(partial(self._write, moved))
         return await self.start_offset()
-
-    async def position_group(self, mirrored: MirroredOffset) -> None:
-        """Durably note a group's committed offset, unless a later one is known."""
-        self._host.refuse_if_closing()
-        known = self._offsets.groups.get(mirrored.group)
-        if known is None or known.time_ms <= mirrored.time_ms:
-            # Loading moves the log's end offset up to this copy, and clients may commit any offset.
-            offset = min(mirrored.offset, self.end_offset)
-            await self._store(GroupPositioned(mirrored.group, offset, mirrored.time_ms))
-
-    async def _store(self, record: PartitionRecord) -> None:
-        self._offsets.apply(record)  # first, because a snapshot replaces the earlier records
-        await done(partial(self._write, record))
 
 
 def _cached(log: ReadableLog, after: Position, max_bytes: int) -> list[StoredEntry]:
@@ -260,7 +247,8 @@ def _cached(log: ReadableLog, after: Position, max_bytes: int) -> list[StoredEnt
 
 
 def _first_from(fetched: Fetched, offset: int, time_ms: int) -> tuple[int, int] | None:
-    if (whole := fetched.kafka_batch()) is not None and whole[1] < time_ms:
+    whole = fetched.whole_batch()
+    if whole and (max_ms := max_timestamp_ms(*whole)) is not None and max_ms < time_ms:
         return None
     (view, indexes), first = fetched.messages(), fetched.entry.first_ordinal
     for index in indexes:

@@ -1,6 +1,6 @@
 """Writes, indexes and reads a topic's log in terms of messages.
 
-Every message has an *ordinal*, which is its number within the topic, like Kafka's offset.
+Every message has an *ordinal*, which is its number within the topic, also called its offset.
 
 - `topic_log`: assigns ordinals and append times, and searches by them.
 - `stored_entry`: one entry of the log, which holds a batch of messages.

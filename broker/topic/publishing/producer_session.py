@@ -255,7 +255,7 @@ class ProducerSession:
         return await self._host.first_ordinal_of(receipt)
 
     def transaction_of(self, producer: ProducerEpoch) -> int:
-        """Return the id of a Kafka producer's transaction that is open in this topic, or 0."""
+        """Return the id of this producer epoch's open transaction in this topic, or 0."""
         return self._host.transaction_of(producer)
 
     async def ready(self) -> None:

@@ -1,4 +1,4 @@
-"""Checks the sequence numbers of Kafka's idempotent producers (K1).
+"""Checks the sequence numbers of idempotent producers (K1).
 
 Such a producer numbers its records from 0 without gaps, wraps at 2^31, and starts again at 0 with a
 higher epoch. The stored sequence id is the epoch followed by the unwrapped number. It therefore

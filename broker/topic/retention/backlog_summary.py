@@ -11,7 +11,6 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import (
     COMPACTION,
     FIRST_SUBSCRIPTION,
-    GROUP,
     SUBSCRIPTION,
     TRANSACTION,
     Hold,
@@ -30,11 +29,6 @@ BACKLOG_BYTES: Final = 48
 """The approximate size of one item in those lists, without its name."""
 SHOWN_HOLDS: Final = 100
 """The number of holds of each kind in a topic's statistics."""
-
-
-def group_backlogs_of(state: UnloadedState) -> dict[str, int]:
-    """Return the backlogs of an unloaded topic's consumer groups."""
-    return {one.name: one.backlog_messages for one in state.holds if one.kind == GROUP.code}
 
 
 class _Behind(NamedTuple):

@@ -1,7 +1,8 @@
 """The one list of who still needs a topic's messages.
 
 Retention, the backlog quota, deletion, the space report, the statistics and the summary of an
-unloaded topic all read it. A `HoldKind` says how they treat each kind.
+unloaded topic all read it. A `HoldKind` says how they treat each kind. A feature adds its own
+through `TopicFeature.holds`.
 """
 
 from __future__ import annotations
@@ -11,8 +12,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from broker.api.transactions import shown
-from broker.features.mqtt.stats import slowest_session
-from tenants.policies import BacklogQuotaPolicy
 
 if TYPE_CHECKING:
     from broker.topic.topic import Topic
@@ -37,8 +36,6 @@ SUBSCRIPTION: Final = HoldKind("subscription", "subscription", "unconsumed", Tru
 FIRST_SUBSCRIPTION: Final = HoldKind(
     "first_subscription", "the first subscription", "no_subscription", True
 )
-GROUP: Final = HoldKind("group", "consumer group", "unconsumed", True, "delete them")
-MQTT_SESSION: Final = HoldKind("mqtt_session", "MQTT session", "unconsumed", True, "end them")
 PEER: Final = HoldKind("peer", "cluster", "unreplicated", True, "wait until they are replicated")
 # The next two end only if producers can go on, so a quota that counted them might never be met.
 TRANSACTION: Final = HoldKind(
@@ -63,11 +60,10 @@ class Hold(NamedTuple):
 class Holds:
     """Lists the holds of one loaded topic."""
 
-    __slots__ = ("_slowest_session", "_topic")
+    __slots__ = ("_topic",)
 
     def __init__(self, topic: Topic) -> None:
         self._topic = topic
-        self._slowest_session: tuple[int, str] | None = None
 
     def __iter__(self) -> Iterator[Hold]:
         topic, log = self._topic, self._topic.log
@@ -79,36 +75,24 @@ class Holds:
             yield Hold(SUBSCRIPTION, one.name, one.durable_floor, one.durable)
         if not (is_subscribed or policies.expires_unsubscribed or topic.compactor.has_policy):
             yield Hold(FIRST_SUBSCRIPTION, "", dropped_below)
-        evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
-        groups_keep = not (policies.retention_ms or evicts)  # K6
-        for name, group in log.offsets.groups.items():
-            yield Hold(GROUP, name, max(group.offset, start), groups_keep)
-        if topic.state.mqtt is not None:
-            floor, name = self._slowest_session or self.refresh()
-            yield Hold(MQTT_SESSION, name, max(floor, dropped_below))
+        for feature in topic.features:
+            for hold in feature.holds():
+                lowest = dropped_below if hold.keeps and hold.kind.is_backlog else start
+                yield hold if hold.ordinal >= lowest else hold._replace(ordinal=lowest)
         for transaction_id, transaction in log.transactions.open.items():
             first = transaction.ranges.first if transaction.ranges else log.end_ordinal
             yield Hold(
                 TRANSACTION, transaction.info.transactional_id or shown(transaction_id), first
             )
-        for transaction_id in topic.state.transactions.unfinished:  # as their coordinator
-            yield Hold(TRANSACTION, shown(transaction_id), log.end_ordinal)
         for peer, floor in topic.replication.floors().items():
             yield Hold(PEER, peer, floor)
         if (uncompacted := topic.compactor.needed_from) is not None:
             yield Hold(COMPACTION, "", uncompacted, not topic.compactor.follows_retention)
 
-    def refresh(self) -> tuple[int, str]:
-        """Find the slowest MQTT session, which stands for all of them until the next call.
-
-        That takes a pass over all their queues. An old result only keeps more.
-        """
-        if (store := self._topic.state.mqtt) is None:
-            return 0, ""
-        floor, name = slowest_session(store)
-        first = next((one.share or one.opened.client_id for one in store.sessions.values()), "")
-        self._slowest_session = min(floor, store.durable_ordinal), name or first
-        return self._slowest_session
+    def refresh(self) -> None:
+        """Make the holds of features exact. Between two calls, they may keep more than needed."""
+        for feature in self._topic.features:
+            feature.refresh_holds()
 
     def of_kind(self, kind: HoldKind) -> list[Hold]:
         return [one for one in self if one.kind is kind]

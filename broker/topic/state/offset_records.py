@@ -1,23 +1,13 @@
-"""The state records of consumer groups and of readers by offset. They need level `KAFKA_DATA`."""
+"""The state records for clients that read by offset."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from enum import IntEnum
+from enum import IntEnum, unique
 from typing import Final
 
-from broker.features.groups.api import (
-    AssignedMember,
-    Commit,
-    MemberInfo,
-    Partition,
-    SubscribedTopic,
-    Wanted,
-)
-from broker.topic.state.record_fields import Reader, Writer
-
-# --- in any topic
+from broker.topic.state.record_fields import Writer
+from broker.topic.state.record_format import RecordFormat
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,182 +25,26 @@ class TimeMarked:
     time_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class GroupPositioned:
-    """A copy of a group's committed offset, at most the end offset. -1 removes the group."""
-
-    group: str
-    offset: int
-    time_ms: int
+OffsetRecord = StartMoved | TimeMarked
 
 
-# --- in the topic of a coordinator
-
-
-@dataclass(frozen=True, slots=True)
-class GroupStored:
-    """A record of a generation of a group, once it has its assignments or is empty."""
-
-    group: str
-    protocol_type: str = ""
-    protocol: str = ""
-    generation: int = 0
-    leader: str = ""
-    time_ms: int = 0
-    members: tuple[MemberInfo, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class MemberStored:
-    """A record of a member of a group whose partitions the coordinator assigns."""
-
-    group: str
-    member: AssignedMember
-
-
-@dataclass(frozen=True, slots=True)
-class MemberRemoved:
-    group: str
-    member_id: str
-
-
-@dataclass(frozen=True, slots=True)
-class GroupDeleted:
-    group: str
-
-
-@dataclass(frozen=True, slots=True)
-class OffsetsCommitted:
-    group: str
-    commits: tuple[Commit, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class OffsetsMirrored:
-    """A record that the partitions have copies of all commits from before this time."""
-
-    time_ms: int
-
-
-PartitionRecord = StartMoved | TimeMarked | GroupPositioned
-GroupRecord = (
-    GroupStored | GroupDeleted | OffsetsCommitted | OffsetsMirrored | MemberStored | MemberRemoved
-)
-
-
+@unique
 class _Kind(IntEnum):
     START_MOVED = 64
     TIME_MARKED = 65
-    GROUP_POSITIONED = 66
-    GROUP_STORED = 67
-    GROUP_DELETED = 68
-    OFFSETS_COMMITTED = 69
-    OFFSETS_MIRRORED = 70
-    MEMBER_STORED = 71
-    MEMBER_REMOVED = 72
 
 
-def write_offsets(record: PartitionRecord | GroupRecord) -> Writer:
-    match record:
-        case StartMoved():
-            return Writer(_Kind.START_MOVED).values(record.ordinal)
-        case TimeMarked():
-            return Writer(_Kind.TIME_MARKED).values(record.ordinal, record.time_ms)
-        case GroupPositioned():
-            out = Writer(_Kind.GROUP_POSITIONED)
-            return out.values(record.group, record.offset + 1, record.time_ms)
-        case GroupStored():
-            return _write_group(record)
-        case GroupDeleted():
-            return Writer(_Kind.GROUP_DELETED).values(record.group)
-        case OffsetsCommitted():
-            out = Writer(_Kind.OFFSETS_COMMITTED).values(record.group, len(record.commits))
-            for one in record.commits:
-                write_commit(out, one)
-            return out
-        case OffsetsMirrored():
-            return Writer(_Kind.OFFSETS_MIRRORED).values(record.time_ms)
-        case MemberStored():
-            return _write_assigned(Writer(_Kind.MEMBER_STORED).values(record.group), record.member)
-        case MemberRemoved():
-            return Writer(_Kind.MEMBER_REMOVED).values(record.group, record.member_id)
+def _write(record: OffsetRecord) -> Writer:
+    if isinstance(record, StartMoved):
+        return Writer(_Kind.START_MOVED).values(record.ordinal)
+    return Writer(_Kind.TIME_MARKED).values(record.ordinal, record.time_ms)
 
 
-def write_commit(out: Writer, commit: Commit) -> None:
-    out.values(commit.partition, commit.topic_created_ms, commit.offset + 1)
-    out.values(commit.metadata, commit.time_ms, commit.leader_epoch + 1)
-
-
-def _write_group(record: GroupStored) -> Writer:
-    out = Writer(_Kind.GROUP_STORED).values(record.group, record.protocol_type, record.protocol)
-    out.values(record.generation, record.leader, record.time_ms, len(record.members))
-    for one in record.members:
-        out.values(one.member_id, one.instance_id, one.client_id, one.host)
-        out.values(one.session_timeout_ms, one.rebalance_timeout_ms, len(one.protocols))
-        for name, metadata in one.protocols.items():
-            out.values(name, metadata)
-        out.values(one.assignment)
-    return out
-
-
-def _write_assigned(out: Writer, member: AssignedMember) -> Writer:
-    wanted = member.wanted
-    out.values(*member[:5], member.epoch + 2, member.previous_epoch)
-    out.values(len(wanted.topics), *wanted.topics, wanted.pattern, wanted.assignor)
-    out.values(len(member.topics))
-    for topic_id, topic in member.topics.items():
-        out.values(topic_id, *topic)
-    for partitions in (member.assigned, member.revoking):
-        out.values(len(partitions))
-        for partition in sorted(partitions):
-            out.values(*partition)
-    return out
-
-
-def _read_assigned(data: Reader) -> AssignedMember:
-    head = data.text(), data.text(), data.text(), data.text(), data.number()
-    epochs = data.number() - 2, data.number()
-    wanted = Wanted(tuple(data.text() for _ in range(data.number())), data.text(), data.text())
-    topics = {
-        data.blob(): SubscribedTopic(data.text(), data.number()) for _ in range(data.number())
-    }
-    return AssignedMember(
-        *head, *epochs, wanted, topics, _read_partitions(data), _read_partitions(data)
-    )
-
-
-def _read_partitions(data: Reader) -> frozenset[Partition]:
-    return frozenset((data.blob(), data.number()) for _ in range(data.number()))
-
-
-def _read_group(data: Reader) -> GroupStored:
-    head = data.text(), data.text(), data.text(), data.number(), data.text(), data.number()
-    return GroupStored(*head, tuple(_read_member(data) for _ in range(data.number())))
-
-
-def _read_member(data: Reader) -> MemberInfo:
-    head = data.text(), data.text(), data.text(), data.text(), data.number(), data.number()
-    protocols = {data.text(): data.blob() for _ in range(data.number())}
-    return MemberInfo(*head, protocols, data.blob())
-
-
-def read_commit(data: Reader) -> Commit:
-    head = data.text(), data.number(), data.number() - 1
-    return Commit(*head, data.text(), data.number(), data.number() - 1)
-
-
-OFFSET_READERS: Final[Mapping[int, Callable[[Reader], PartitionRecord | GroupRecord]]] = {
-    _Kind.START_MOVED: lambda data: StartMoved(data.number()),
-    _Kind.TIME_MARKED: lambda data: TimeMarked(data.number(), data.number()),
-    _Kind.GROUP_POSITIONED: lambda data: GroupPositioned(
-        data.text(), data.number() - 1, data.number()
-    ),
-    _Kind.GROUP_STORED: _read_group,
-    _Kind.GROUP_DELETED: lambda data: GroupDeleted(data.text()),
-    _Kind.OFFSETS_COMMITTED: lambda data: OffsetsCommitted(
-        data.text(), tuple(read_commit(data) for _ in range(data.number()))
-    ),
-    _Kind.OFFSETS_MIRRORED: lambda data: OffsetsMirrored(data.number()),
-    _Kind.MEMBER_STORED: lambda data: MemberStored(data.text(), _read_assigned(data)),
-    _Kind.MEMBER_REMOVED: lambda data: MemberRemoved(data.text(), data.text()),
-}
+FORMAT: Final = RecordFormat(
+    OffsetRecord,
+    _write,
+    {
+        _Kind.START_MOVED: lambda data: StartMoved(data.number()),
+        _Kind.TIME_MARKED: lambda data: TimeMarked(data.number(), data.number()),
+    },
+)

@@ -6,15 +6,9 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final
 
-from broker.features.groups.api import NO_OFFSET
-from broker.topic.state.offset_records import (
-    GroupPositioned,
-    PartitionRecord,
-    StartMoved,
-    TimeMarked,
-)
+from broker.topic.state.offset_records import OffsetRecord, StartMoved, TimeMarked
 from magnetar.entry import FORMAT_VERSION, parse_header
-from magnetar.entry.foreign import kafka_part
+from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.entry.layout import VERSION_AT
 from magnetar.runtime.network import Buffer
 from metadata.gaps import NO_GAPS
@@ -23,18 +17,17 @@ MAX_MARKS: Final = 1_024
 
 
 class OffsetState:
-    """The start offset, the positions of consumer groups, and an index of timestamps.
+    """The start offset, and an index of timestamps.
 
-    Kafka's producers choose timestamps, which are therefore in no order. Once a topic has one of
-    their batches, each checkpoint marks the highest timestamp so far. Other batches count with
+    In some batches the producer chose the timestamps, which are therefore in no order. Once a topic
+    has such a batch, each checkpoint marks the highest timestamp so far. Other batches count with
     their append time.
     """
 
-    __slots__ = ("_marks", "_spacing", "gaps", "groups", "is_indexed", "latest_ms", "start")
+    __slots__ = ("_marks", "_spacing", "gaps", "is_indexed", "latest_ms", "start")
 
     def __init__(self) -> None:
         self.start = 0
-        self.groups: dict[str, GroupPositioned] = {}
         self.is_indexed = False
         self.latest_ms = 0
         self._marks: list[TimeMarked] = []
@@ -45,9 +38,9 @@ class OffsetState:
     def appended(self, batch: Buffer, append_time_ms: int) -> None:
         time_ms = append_time_ms
         if batch[VERSION_AT] != FORMAT_VERSION:
-            header = parse_header(batch)
-            if kafka_part(batch, header) is not None:
-                self.is_indexed, time_ms = True, header.publish_time_ms
+            chosen_ms = max_timestamp_ms(batch, parse_header(batch))
+            if chosen_ms is not None:
+                self.is_indexed, time_ms = True, chosen_ms
         if time_ms > self.latest_ms:
             self.latest_ms = time_ms
 
@@ -83,21 +76,16 @@ class OffsetState:
             for one in marks:
                 self._add(one)
 
-    def apply(self, record: PartitionRecord) -> None:
+    def apply(self, record: OffsetRecord) -> None:
         match record:
             case StartMoved():
                 self.start = max(self.start, record.ordinal)
             case TimeMarked():
                 self.is_indexed, self.latest_ms = True, max(self.latest_ms, record.time_ms)
                 self._add(record)
-            case GroupPositioned():
-                self.groups[record.group] = record
-                if record.offset == NO_OFFSET:
-                    del self.groups[record.group]
 
-    def snapshot(self, end_ordinal: int) -> Iterator[PartitionRecord]:
+    def snapshot(self, end_ordinal: int) -> Iterator[OffsetRecord]:
         self.mark(end_ordinal)
         if self.start:
             yield StartMoved(self.start)
         yield from self._marks
-        yield from self.groups.values()

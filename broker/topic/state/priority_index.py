@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import RecordFormat
 from magnetar.entry import EntryHeader, EntryView, Flag
 from magnetar.runtime.network import Buffer
 
@@ -33,12 +34,15 @@ class PrioritiesMarked:
     bits: bytes
 
 
-def write_priorities(record: PrioritiesMarked) -> Writer:
+def _write(record: PrioritiesMarked) -> Writer:
     return Writer(KIND).values(record.priority, record.ledger_id, record.first_byte, record.bits)
 
 
-def read_priorities(data: Reader) -> PrioritiesMarked:
+def _read(data: Reader) -> PrioritiesMarked:
     return PrioritiesMarked(data.number(), data.number(), data.number(), data.blob())
+
+
+FORMAT: Final = RecordFormat(PrioritiesMarked, _write, {KIND: _read})
 
 
 class PriorityIndex:

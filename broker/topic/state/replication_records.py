@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from enum import IntEnum
+from enum import IntEnum, unique
 from typing import Final, NamedTuple
 
 from broker.topic.state.origin_map import OriginLedger, Run
 from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import RecordFormat
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.ids import EntryId, LedgerId
 
@@ -240,6 +241,7 @@ ReplicationRecord = (
 )
 
 
+@unique
 class _Kind(IntEnum):
     RUNS_ADDED = 48
     RECEIVED = 49
@@ -255,7 +257,7 @@ class _Kind(IntEnum):
     VALUES_COMPARED = 60
 
 
-def write_replication(record: ReplicationRecord) -> Writer:
+def _write(record: ReplicationRecord) -> Writer:
     """Encode a replication record.
 
     The integer ids of delayed messages are too large for `Writer.number`, so they are written with
@@ -404,7 +406,7 @@ def _read_shared(data: Reader) -> SubscriptionShared:
     )
 
 
-REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
+_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
     _Kind.RUNS_ADDED: lambda data: RunsAdded(
         bool(data.number()),
         tuple(
@@ -432,3 +434,4 @@ REPLICATION_READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] 
         tuple((data.number(), data.bitmap()) for _ in range(data.number())),
     ),
 }
+FORMAT: Final = RecordFormat(ReplicationRecord, _write, _READERS)

@@ -2,41 +2,23 @@
 
 A record has a version byte, a kind byte, and fields that are unsigned varints or length-prefixed
 bytes. Replaying all records in order from the newest snapshot restores the subscriptions, their
-cursors, the redelivery counts and the deduplication state. An unknown version or kind is an error
-and is never skipped, because skipping a record could cause a redelivery or a duplicate.
+cursors, the redelivery counts and the deduplication state. This module has the records of
+subscriptions, producers and checkpoints. `record_table` knows all kinds.
 """
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from enum import IntEnum
+from enum import IntEnum, unique
 
 from broker.api.requests import SubscriptionKind
-from broker.features.mqtt import records as mqtt_records
-from broker.features.mqtt.records import MqttChanged
-from broker.features.queues import records as queue_records
-from broker.features.queues.records import QueueRecord
-from broker.topic.state import priority_index
-from broker.topic.state.offset_records import (
-    OFFSET_READERS,
-    GroupRecord,
-    PartitionRecord,
-    write_offsets,
-)
+from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
-from broker.topic.state.record_fields import FORMAT_VERSION, Reader, Writer
-from broker.topic.state.replication_records import (
-    REPLICATION_READERS,
-    ReplicationRecord,
-    write_replication,
-)
-from broker.topic.state.transaction_records import (
-    TRANSACTION_READERS,
-    TransactionRecord,
-    write_transaction,
-)
+from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import FeatureRecord, RecordFormat
+from broker.topic.state.replication_records import ReplicationRecord
+from broker.topic.state.transaction_records import ParticipantRecord
 from magnetar.errors import CorruptRecord
 
 SOURCES_PER_RECORD = 200
@@ -345,7 +327,7 @@ class LogLength:
     end_ordinal: int
 
 
-StateRecord = (
+_Record = (
     SubscriptionCreated
     | SubscriptionDeleted
     | Acknowledged
@@ -366,16 +348,18 @@ StateRecord = (
     | ScheduleSourcesAdvanced
     | TopicEpoch
     | LogLength
+)
+StateRecord = (
+    _Record
     | ReplicationRecord
-    | PartitionRecord
-    | GroupRecord
-    | TransactionRecord
+    | OffsetRecord
+    | ParticipantRecord
     | PrioritiesMarked
-    | QueueRecord
-    | MqttChanged
+    | FeatureRecord
 )
 
 
+@unique
 class _Kind(IntEnum):
     SUBSCRIPTION_CREATED = 1
     SUBSCRIPTION_DELETED = 2
@@ -399,15 +383,12 @@ class _Kind(IntEnum):
     SEEKS_COUNTED = 43
     SOURCES_WITH_DETAILS = 46
     SCHEDULE_SOURCES_WITH_DETAILS = 47
-    # 48 to 58 and 60 are in `replication_records`.
     EPOCH_PASSED = 59
-    # 64 to 72 are in `offset_records`.
-    # 80 to 90 and 92 are in `transaction_records`.
     INPUTS_ABORTED = 91
     SOURCES_WITH_TRANSACTIONS = 95
 
 
-def encode(record: StateRecord) -> bytes:
+def _write(record: _Record) -> Writer:
     match record:
         case SubscriptionCreated():
             out = Writer(_Kind.SUBSCRIPTION_CREATED)
@@ -415,8 +396,7 @@ def encode(record: StateRecord) -> bytes:
             for value in (record.kind, record.floor, record.created_ms):
                 out.number(value)
         case SubscriptionDeleted():
-            out = Writer(_Kind.SUBSCRIPTION_DELETED)
-            out.text(record.name)
+            out = Writer(_Kind.SUBSCRIPTION_DELETED).values(record.name)
         case Acknowledged():
             out = Writer(_Kind.ACKNOWLEDGED)
             out.text(record.name)
@@ -477,35 +457,10 @@ def encode(record: StateRecord) -> bytes:
             out.number(record.epoch)
             out.text(record.claimant)
             out.number(int(record.connected))
-        case _:
-            out = _write_other(record)
-    return bytes(out.out)
-
-
-def _write_other(
-    record: InputsAborted
-    | PartitionRecord
-    | GroupRecord
-    | TransactionRecord
-    | PrioritiesMarked
-    | QueueRecord
-    | MqttChanged
-    | ReplicationRecord,
-) -> Writer:
-    if isinstance(record, InputsAborted):
-        out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
-        return out.ranges(record.ranges).values(record.abort_epoch)
-    if isinstance(record, MqttChanged):
-        return mqtt_records.write_mqtt_record(record)
-    if isinstance(record, QueueRecord):
-        return queue_records.write_queue_record(record)
-    if isinstance(record, PrioritiesMarked):
-        return priority_index.write_priorities(record)
-    if isinstance(record, PartitionRecord | GroupRecord):
-        return write_offsets(record)
-    if isinstance(record, TransactionRecord):
-        return write_transaction(record)
-    return write_replication(record)
+        case InputsAborted():
+            out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
+            out.ranges(record.ranges).values(record.abort_epoch)
+    return out
 
 
 def _write_progress(record: ScheduleProgress) -> Writer:
@@ -733,7 +688,7 @@ def _read_topic_epoch(data: Reader) -> TopicEpoch:
     return TopicEpoch(epoch, claimant, bool(connected))
 
 
-_READERS: dict[int, Callable[[Reader], StateRecord]] = {
+_READERS: dict[int, Callable[[Reader], _Record]] = {
     _Kind.SUBSCRIPTION_CREATED: _read_created,
     _Kind.SUBSCRIPTION_DELETED: lambda data: SubscriptionDeleted(data.text()),
     _Kind.ACKNOWLEDGED: _read_acknowledged,
@@ -785,27 +740,8 @@ _READERS: dict[int, Callable[[Reader], StateRecord]] = {
     ),
     _Kind.TOPIC_EPOCH: _read_topic_epoch,
     _Kind.LOG_LENGTH: lambda data: LogLength(*(data.number() for _ in range(5))),
-    **REPLICATION_READERS,
-    **OFFSET_READERS,
-    **TRANSACTION_READERS,
-    priority_index.KIND: priority_index.read_priorities,
-    **queue_records.READERS,
-    mqtt_records.KIND: mqtt_records.read_mqtt_record,
 }
-
-
-def decode(data: bytes) -> StateRecord:
-    """Decode a state record. Raises CorruptRecord if it is unknown, truncated or too long."""
-    if len(data) < 2 or data[0] != FORMAT_VERSION or data[1] not in _READERS:
-        raise CorruptRecord(f"unknown version or kind of state record: {data[:2].hex()}")
-    reader = Reader(data)
-    try:
-        record = _READERS[data[1]](reader)
-    except (ValueError, zlib.error) as error:
-        raise CorruptRecord(f"cannot decode a state record: {error}") from error
-    if reader.at != len(data):
-        raise CorruptRecord("unexpected bytes after the end of a state record")
-    return record
+FORMAT = RecordFormat(_Record, _write, _READERS)
 
 
 def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ...]]:

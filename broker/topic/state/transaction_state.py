@@ -14,12 +14,12 @@ from itertools import islice
 from typing import Final
 
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
+from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.release_times import ReleaseTimes
 from broker.topic.state.transaction_records import (
     AcknowledgementsPending,
     CursorId,
     MessagesReleased,
-    OffsetsPending,
     ParticipantRecord,
     RangesWritten,
     TransactionEnded,
@@ -100,9 +100,9 @@ class OpenTransaction:
     __slots__ = (
         "acknowledged",
         "acknowledgements",
+        "attached",
         "ending",
         "info",
-        "offsets",
         "ranges",
         "recorded",
         "status",
@@ -117,7 +117,8 @@ class OpenTransaction:
         self.acknowledgements: list[AcknowledgementsPending] = []
         self.acknowledged: dict[CursorId, dict[int, int]] = {}
         """The bitmaps of `acknowledgements`, by the first ordinal of their entries."""
-        self.offsets: list[OffsetsPending] = []
+        self.attached: list[FeatureRecord] = []
+        """The records of features that take effect with it. A snapshot repeats them."""
         self.status = Status.OPEN
         """Once it is not OPEN, nothing can be added."""
         self.ending: TransactionEnded | None = None
@@ -196,8 +197,6 @@ class TransactionState:
                 masks = transaction.acknowledged.setdefault(record.cursor, {})
                 for one in record.entries:
                     masks[one.first_ordinal] = masks.get(one.first_ordinal, 0) | one.mask
-            case OffsetsPending():
-                self.open[record.transaction_id].offsets.append(record)
             case MessagesReleased():
                 self.released.add(record)
             case TransactionEnded(transaction_id, status):
@@ -269,14 +268,14 @@ class TransactionState:
         transaction.recorded = max(transaction.recorded, end_ordinal)
         return records
 
-    def snapshot(self, end_ordinal: int) -> Iterator[ParticipantRecord]:
+    def snapshot(self, end_ordinal: int) -> Iterator[ParticipantRecord | FeatureRecord]:
         yield from range_records(0, self.aborted.between())
         yield from self.released
         for transaction_id, one in self.open.items():
             yield TransactionJoined(one.info)
             yield from range_records(transaction_id, one.ranges.between(0, end_ordinal))
             yield from one.acknowledgements
-            yield from one.offsets
+            yield from one.attached
             if one.ending is not None:
                 yield one.ending
 

@@ -25,6 +25,11 @@ def kafka_part(buffer: Buffer, header: EntryHeader) -> memoryview | None:
     return batch if protocol == WireProtocol.KAFKA else None
 
 
+def max_timestamp_ms(buffer: Buffer, header: EntryHeader) -> int | None:
+    """Return the highest timestamp of a batch whose producer chose them, or else None."""
+    return None if kafka_part(buffer, header) is None else header.publish_time_ms
+
+
 def columns_of_foreign(buffer: Buffer, header: EntryHeader) -> bytes:
     """Return an uncompressed batch with the messages of a foreign one. Raises InvalidFrame."""
     protocol, batch = foreign_part(buffer, header)

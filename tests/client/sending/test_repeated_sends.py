@@ -7,12 +7,13 @@ from collections import Counter
 
 import pytest
 
-from broker.topic.state.state_records import SourcesAdvanced, decode
+from broker.topic.state.state_records import SourcesAdvanced
 from magnetar import PartitionsRoutingMode, ScheduleOutcome
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.sending.routing import first_partitions
 from metadata.levels import REPLICATION
+from tests.broker.records import decode
 from tests.client.partitioned import place
 from tests.client.sending.test_producer_core import opened
 from tests.ledger.cluster import until

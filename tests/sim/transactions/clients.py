@@ -19,7 +19,8 @@ from broker.api.requests import (
     OpenConsumer,
     SubscriptionKind,
 )
-from broker.api.transactions import Status, TransactionHandle
+from broker.api.transactions import Status
+from broker.features.transactions.api import TransactionHandle
 from magnetar.concurrency.together import all_done
 from magnetar.entry import Columns, EntryView, encode_batch, parse_prefix, with_transaction
 from magnetar.errors import (

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from broker.api.requests import SubscriptionKind
+from broker.features.transactions.feature import count_unfinished
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import Peer, PeerRepository, PeersRecord
 from tests.sim.cluster_world import ClusterWorld
@@ -169,7 +170,7 @@ class TransactionWorld(Site):
     def _unfinished(self) -> Iterator[str]:
         for broker in filter(None, (one.broker for one in self.broker_processes)):
             for topic in broker.registry.all():
-                if topic.log.transactions.open or topic.state.transactions.unfinished:
+                if topic.log.transactions.open or count_unfinished(topic):
                     yield f"a transaction is still open in {topic.name}"
                 elif (found := topic.subscription_named(SUBSCRIPTION)) and found.counts.pending:
                     yield "an acknowledgement is still pending"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final
 
@@ -36,9 +37,9 @@ def queue_topic(namespace: str, queue: Queue) -> TopicName:
     return _topic(namespace, local, persistent=False)
 
 
-def is_temporary_at(topic: str, incarnation: str) -> bool:
-    """Return whether this is the topic of a queue in the memory of that broker."""
-    return f"/{TEMPORARY_PREFIX}{incarnation}-" in topic
+def delayed_topics(namespace: str, queues: Iterable[Queue]) -> set[str]:
+    """Return the full names of the topics that hold the messages of delayed exchanges."""
+    return {queue_topic(namespace, one).full for one in queues if one.holds_delayed}
 
 
 def _topic(namespace: str, local: str, *, persistent: bool = True) -> TopicName:

@@ -7,13 +7,14 @@ from enum import IntEnum, StrEnum
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.queues.routing.message import MAX_TTL_MS
 from broker.features.queues.routing.table import Table, decode_table, short_string
+from broker.topic.state.record_format import FeatureRecord
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported, ResourceExists
 
-SUBSCRIPTION: Final = "queue"
-"""The subscription of a queue's topic."""
+SUBSCRIPTION: Final = QUEUE_SUBSCRIPTION
 RESERVED_PREFIX: Final = "amq."
 DELAYED_PREFIX: Final = "amq.delayed."
 """The queue with this prefix and an exchange's name has the exchange's delayed messages."""
@@ -177,7 +178,7 @@ Item = Exchange | Queue | Binding
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class Change(FeatureRecord):
     """Adds, replaces or removes an item. Removing an exchange or a queue removes its bindings."""
 
     item: Item

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from broker.api.transactions import (
+from broker.api.transactions import Status
+from broker.features.transactions.api import (
     PULSAR_ASSIGNMENT,
     PULSAR_COORDINATORS,
     PULSAR_NAMESPACE,
-    Status,
     TransactionHandle,
 )
 from broker.protocols.http.rest.models import Lookup, Model, PartitionedTopic

@@ -4,15 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from broker.api.transactions import (
-    Action,
-    ProducerEpoch,
-    Status,
-    Step,
-    StepResult,
-    TransactionInfo,
-    Use,
-)
+from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
+from broker.features.transactions.api import Action, Step, StepResult, Use
 from broker.protocols.rpc.administration.peers import Peers
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.transport import invoke

@@ -9,9 +9,9 @@ import pytest
 
 from broker.features.groups.api import Caller, GroupError, GroupState, Join, MemberInfo, Problem
 from broker.features.groups.group import Group
+from broker.features.groups.records import GroupStored
 from broker.settings import GroupLimits
-from broker.topic.state.offset_records import GroupStored
-from broker.topic.state.state_records import decode, encode
+from tests.broker.records import decode, encode
 
 SESSION_S, REBALANCE_S = 10, 60
 

@@ -6,7 +6,8 @@ import pytest
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.api.requests import SYSTEM, InitialPosition, Receipt
-from broker.api.transactions import Status, TransactionHandle
+from broker.api.transactions import Status
+from broker.features.transactions.api import TransactionHandle
 from broker.settings import TransactionLimits
 from magnetar.entry import with_transaction
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, until, world

@@ -8,8 +8,10 @@ from dataclasses import replace
 import pytest
 
 from broker.api.requests import SYSTEM
-from broker.api.transactions import Action, Status, Step, TransactionHandle, TransactionInfo
+from broker.api.transactions import Status, TransactionInfo
+from broker.features.transactions.api import Action, Step, TransactionHandle
 from broker.features.transactions.coordinator import TransactionCoordinator
+from broker.features.transactions.feature import Transactions
 from broker.features.transactions.participant import Participant
 from broker.settings import TransactionLimits
 from magnetar.errors import (
@@ -154,7 +156,9 @@ async def test_deleting_a_participant_or_the_coordinator_leaves_no_transaction_o
         await node.broker.lifecycle.delete(first.coordinator)
     await node.broker.lifecycle.delete(OTHER, force=True)
     await first.commit()
-    assert len((await node.topic(first.coordinator)).state.transactions.unfinished) == 1
+    assert (
+        len((await node.topic(first.coordinator)).features.get(Transactions).store.unfinished) == 1
+    )
     await node.broker.lifecycle.delete(first.coordinator, force=True)
 
     topic = await node.topic()
@@ -186,7 +190,11 @@ async def test_bad_requests_change_nothing(made):
     with pytest.raises(TransactionNotFound):
         await requests.end(SYSTEM, TransactionHandle("no/where", 1), Status.COMMITTED)
 
-    [left] = (await node.topic(transaction.coordinator)).state.transactions.unfinished.values()
+    [left] = (
+        (await node.topic(transaction.coordinator))
+        .features.get(Transactions)
+        .store.unfinished.values()
+    )
     assert ([*left.participants], left.status) == ([TOPIC], Status.OPEN)
 
 

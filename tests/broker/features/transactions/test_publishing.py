@@ -176,5 +176,5 @@ async def test_a_topic_without_transactions_has_no_part_of_them(node):
     await publish(node, b"a")
     topic = await node.topic()
 
-    assert (topic.participant, topic.transactions) == (None, None)
+    assert not [*topic.features]
     assert [*await node.broker.list_topics(SYSTEM, "public/default")] == [TOPIC]

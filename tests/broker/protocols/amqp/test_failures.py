@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from broker.features.queues.feature import Queues
 from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.queues.owned_queue import OwnedQueue
 from broker.features.queues.queue_session import QueueSession
@@ -201,11 +202,11 @@ async def test_a_dead_letter_that_its_headers_make_too_large_waits_alone(cluster
     assert await raw.bodies() == [b"small"]
 
     async def only_it_is_left():
-        queue = topic.queues.own
+        queue = topic.features.get(Queues).own
         return queue.dead_letters.problem and queue.subscription.backlog_messages == 1
 
     await eventually(only_it_is_left)
-    assert "too large" in topic.queues.own.dead_letters.problem
+    assert "too large" in topic.features.get(Queues).own.dead_letters.problem
 
 
 async def test_a_message_expires_once_the_one_before_it_is_taken(raw, monkeypatch):
@@ -334,7 +335,7 @@ async def test_a_broken_socket_requeues_and_leaves_nothing_behind(cluster, raw):
     }
 
     async def is_clean():
-        topology = cluster.loaded("__exchanges")[1].queues.coordinator.topology
+        topology = cluster.loaded("__exchanges")[1].features.get(Queues).coordinator.topology
         return (len(topology), len(broker.registry), len(broker.parts.router._links)) == (1, 2, 1)
 
     await eventually(is_clean)

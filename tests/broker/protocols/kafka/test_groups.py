@@ -7,6 +7,7 @@ import re
 import pytest
 
 from broker.features.groups.coordinator import topic_of
+from broker.features.groups.feature import Groups, group_backlogs
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, consumers, groups, topics
 from broker.settings import BrokerLimits
@@ -110,7 +111,11 @@ async def test_a_waiting_join_is_sent_to_the_next_coordinator(node, raw, sdk, lo
     await raw.join_alone("g")
     protocols = [groups.GroupProtocol("range")]
     raw.send(groups.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", protocols), 3)
-    await until(lambda: len(loaded(topic_of("g")).coordinator.describe("g").members) == 2)
+    await until(
+        lambda: (
+            len(loaded(topic_of("g")).features.get(Groups).coordinator.describe("g").members) == 2
+        )
+    )
 
     await sdk.admin.topics.unload(topic_of("g"))
 
@@ -138,9 +143,9 @@ async def test_a_commit_does_not_apply_to_a_topic_that_was_created_again(raw, lo
 
     assert (await raw.committed("g", "t")).offset == -1
     assert (await raw.call(commits.OffsetFetchRequest("g", None), 7)).topics == []
-    await until(lambda: not loaded(topic_of("g")).coordinator.in_use)
+    await until(lambda: not loaded(topic_of("g")).features.get(Groups).coordinator.in_use)
     await raw.fetch("t")
-    assert not loaded().group_backlogs()
+    assert not group_backlogs(loaded())
 
 
 async def test_groups_and_offsets_are_deleted_only_while_unused(raw):
@@ -178,7 +183,7 @@ async def test_the_lag_is_in_statistics_metrics_and_the_console(node, raw, sdk, 
     async with connected(node.kafka_address) as producer:
         await producer.produce("t", batch(b"a", b"b", b"c"))
     await raw.commit("<g>", "t", 1)
-    await until(lambda: loaded().group_backlogs() and not loaded().publishing.producers)
+    await until(lambda: group_backlogs(loaded()) and not loaded().publishing.producers)
 
     assert [(x.name, x.backlog_messages) for x in (await sdk.admin.topics.stats("t")).groups] == [
         ("<g>", 2)
@@ -192,7 +197,7 @@ async def test_the_lag_is_in_statistics_metrics_and_the_console(node, raw, sdk, 
             await sdk.admin.topics.delete(topic, allow_internal=True)
 
     await raw.call(groups.DeleteGroupsRequest(["<g>"]))
-    await until(lambda: not loaded().group_backlogs())
+    await until(lambda: not group_backlogs(loaded()))
 
 
 async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
@@ -214,7 +219,7 @@ async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
 
         everywhere = (node.broker.registry, other.broker.registry)
         await until(
-            lambda: sum(len(x.group_backlogs()) for one in everywhere for x in one.all()) == 8
+            lambda: sum(len(group_backlogs(x)) for one in everywhere for x in one.all()) == 8
         )
 
 
@@ -225,7 +230,7 @@ async def test_without_retention_a_group_keeps_what_a_subscription_has_consumed(
     for value in (b"a", b"b", b"c"):
         await raw.produce("plain", batch(value))
     await raw.commit("g", "plain", 1)
-    await until(lambda: loaded("plain").group_backlogs())
+    await until(lambda: group_backlogs(loaded("plain")))
 
     await sdk.admin.subscriptions.clear_backlog("plain", "s")
     await loaded("plain").state.compact()
@@ -244,7 +249,7 @@ async def test_a_group_deletes_nothing_by_committing(raw, sdk, loaded):
     for value in (b"a", b"b"):
         await raw.produce("plain", batch(value))
     await raw.commit("g", "plain", 2)
-    await until(lambda: loaded("plain").group_backlogs())
+    await until(lambda: group_backlogs(loaded("plain")))
 
     await loaded("plain").maintain()
 
@@ -303,5 +308,5 @@ async def test_a_shrink_is_refused_while_a_consumer_fetches(raw, sdk):
     await raw.create("w", 2)
     await raw.call(fetch("w", [0, 0]))
 
-    with pytest.raises(ResourceInUse, match="Kafka consumer"):
+    with pytest.raises(ResourceInUse, match="consumer that reads by offset"):
         await sdk.admin.topics.resize("w", 1)

@@ -10,6 +10,7 @@ from functools import partial
 
 import pytest
 
+from broker.features.groups.feature import Groups, group_backlogs
 from broker.protocols.kafka.errors import Code
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
@@ -65,7 +66,7 @@ async def end_of(raw) -> int:
 
 async def commit_and_wait_for_copy(cluster, raw, offset: int) -> None:
     async def is_copied() -> bool:
-        copy = cluster.loaded().log.offsets.groups.get("g")
+        copy = cluster.loaded().features.open(Groups).positions.get("g")
         return copy is not None and copy.offset == min(offset, cluster.loaded().log.end_ordinal)
 
     assert not await raw.commit("g", "t", offset)
@@ -160,7 +161,7 @@ async def test_a_group_that_had_read_lost_records_continues_at_the_first_new_one
         assert (await raw.committed("g", "t")).offset == 3
         assert (await committed_values(raw, 3))[0] == [b"b", b"c", b"d"]
         await commit_and_wait_for_copy(cluster, raw, 2)
-        assert cluster.loaded().group_backlogs() == {"g": 3}
+        assert group_backlogs(cluster.loaded()) == {"g": 3}
 
 
 async def test_no_offset_is_given_twice_if_one_backup_is_restored_twice(cluster):

@@ -6,6 +6,7 @@ import pytest
 from wsproto import ConnectionType, WSConnection, events
 
 from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
 from tests.broker.peers.sites import eventually
@@ -95,7 +96,7 @@ async def test_a_closing_topic_leaves_a_will_to_the_next_owner(cluster):
     topic.closing = True
 
     one.drop()
-    await eventually(lambda: topic.mqtt.connections == 1)
+    await eventually(lambda: topic.features.get(Mqtt).coordinator.connections == 1)
     await witness.sync()
     await witness.sync()
     topic.abandon()
@@ -111,7 +112,7 @@ async def test_a_passing_failure_ends_the_connection_instead_of_refusing_the_mes
     async def fail(_messages):
         raise ConnectionFailed("try again")
 
-    cluster.topic.mqtt.intake._store = fail
+    cluster.topic.features.get(Mqtt).coordinator.intake._store = fail
 
     with pytest.raises(Closed, match="try again"):
         await one.publish("a", b"1")
@@ -157,7 +158,7 @@ async def test_a_will_above_the_limit_of_retained_messages_is_only_published(emp
         (await empty_cluster.client(will=Will(name, b"gone", retain=True))).drop()
         assert await watcher.payloads() == [b"gone"]
 
-    assert 0 < empty_cluster.topic.state.mqtt.retained_bytes <= 500
+    assert 0 < empty_cluster.topic.features.get(Mqtt).store.retained_bytes <= 500
 
 
 async def test_each_repeat_of_a_publish_with_qos_2_gets_a_response(cluster):

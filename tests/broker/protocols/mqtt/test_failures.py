@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar import InitialPosition
 from tests.broker.peers.sites import eventually
@@ -70,7 +71,7 @@ async def test_the_next_owner_finds_in_the_log_what_was_acknowledged(cluster, is
 async def test_a_new_connection_waits_for_the_messages_of_the_old_one(cluster):
     watcher, first = await cluster.client(), await cluster.client("p", **PERSISTENT)
     await watcher.subscribe("a")
-    intake, gate = cluster.topic.mqtt.intake, asyncio.Event()
+    intake, gate = cluster.topic.features.get(Mqtt).coordinator.intake, asyncio.Event()
     store = intake._store
 
     async def store_later(messages):
@@ -82,7 +83,9 @@ async def test_a_new_connection_waits_for_the_messages_of_the_old_one(cluster):
         first.start_publishing("a", b"1", 2, packet_id=1, duplicate=duplicate)
     await eventually(lambda: intake.pending_bytes)
     connecting = asyncio.create_task(cluster.client("p", **PERSISTENT))
-    await eventually(lambda: cluster.topic.mqtt.clients._busy["p"].waiting)
+    await eventually(
+        lambda: cluster.topic.features.get(Mqtt).coordinator.clients._busy["p"].waiting
+    )
     gate.set()
 
     second = await connecting
@@ -129,7 +132,7 @@ async def test_a_backlog_above_the_queue_limit_is_read_from_the_log(
     for start in range(0, 200, 20):
         await publisher.publish("a", *numbers(start, start + 20))
         await publisher.publish("b", bytes(20_000))
-    assert cluster.topic.state.mqtt.queued_messages == 5
+    assert cluster.topic.features.get(Mqtt).store.queued_messages == 5
     await cluster.reload(how)
 
     one = await cluster.client("s", **PERSISTENT, receive_maximum=3)
@@ -152,7 +155,7 @@ async def test_a_client_that_does_not_read_holds_up_nobody_and_loses_nothing(clu
         await quick.publish("a", payload)
         await quick.receive()
 
-    assert cluster.topic.state.mqtt.queued_messages
+    assert cluster.topic.features.get(Mqtt).store.queued_messages
     slow.writer.transport.resume_reading()
     assert await slow.payloads(len(sent)) == sent
 
@@ -161,7 +164,7 @@ async def test_a_client_is_not_read_while_its_responses_wait_for_a_write(cluster
     one = await cluster.client("s", **PERSISTENT)
     [connection] = cluster.nodes[0]._handlers[-1].connections
     cluster.topic.write_state = lambda _record, _on_done: None
-    cluster.topic.mqtt._journal.commit(always_write=True)
+    cluster.topic.features.get(Mqtt).coordinator._journal.commit(always_write=True)
 
     for kind in [Event.PUBREL, Event.PUBREC] * 600:
         one.send(kind, 1)
@@ -180,8 +183,11 @@ async def test_a_member_that_leaves_gives_its_messages_back(cluster):
 
     assert await staying.payloads() == [b"1"]
     await staying.disconnect()
-    await eventually(lambda: not cluster.topic.state.mqtt.sessions)
-    assert not (cluster.topic.state.mqtt.subscribers or cluster.topic.state.mqtt.queued_messages)
+    await eventually(lambda: not cluster.topic.features.get(Mqtt).store.sessions)
+    assert not (
+        cluster.topic.features.get(Mqtt).store.subscribers
+        or cluster.topic.features.get(Mqtt).store.queued_messages
+    )
 
 
 async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
@@ -191,7 +197,7 @@ async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
     async def trimmed() -> int:
         await cluster.topic.log.managed.roll()
         await publisher.publish("b", b"other")
-        cluster.topic.mqtt.maintain()
+        cluster.topic.features.get(Mqtt).coordinator.maintain()
         await publisher.sync()
         cluster.topic.holds.refresh()
         await cluster.topic.retention.apply()
@@ -230,7 +236,7 @@ async def test_deleting_the_topic_ends_its_sessions(cluster):
     await admin.topics.delete("mqtt", force=True)
 
     await one.closed()
-    await eventually(lambda: not cluster.nodes[0].broker.parts.mqtt_links)
+    await eventually(lambda: not cluster.nodes[0].broker.parts.mqtt_requests.links)
     assert not (await admin.topics.list("public/default")).topics
     assert not (await cluster.client("s", **PERSISTENT)).session_present
 

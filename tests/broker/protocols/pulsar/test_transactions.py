@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
-from broker.api.transactions import PULSAR_ASSIGNMENT
+from broker.features.transactions.api import PULSAR_ASSIGNMENT
 from broker.protocols.pulsar.errors import Code
 from metadata.levels import TRANSACTIONS
 from tests.broker.access.conftest import made

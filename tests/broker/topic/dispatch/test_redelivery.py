@@ -11,7 +11,8 @@ from broker.topic.state.redelivery import (
     RedeliveryCounts,
     records_of,
 )
-from broker.topic.state.state_records import RedeliveryCount, encode
+from broker.topic.state.state_records import RedeliveryCount
+from tests.broker.records import encode
 
 
 def test_messages_of_one_history_are_one_part_however_they_came_by_it() -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from broker.features.groups.feature import GROUP
+from broker.features.mqtt.feature import MQTT_SESSION
 from broker.service.administration.stats import unloaded_stats
 from broker.service.doctor.topic_rules import of_topic
 from broker.settings import MetricLimits
@@ -26,6 +28,7 @@ __all__ = ["made", "quick_mirror"]
 
 TOPIC = "persistent://public/default/mqtt"
 KINDS = [one for one in vars(holds).values() if isinstance(one, holds.HoldKind)]
+KINDS += [GROUP, MQTT_SESSION]
 FINDINGS = {
     "subscription": "no_consumers",
     "group": "group_lags",
@@ -54,10 +57,10 @@ async def held_by(kind, node, sdk, monkeypatch):
     admin, options = sdk.admin, {}
     if kind is holds.SUBSCRIPTION:
         await admin.subscriptions.create(TOPIC, "it", InitialPosition.Earliest)
-    elif kind is holds.GROUP:
+    elif kind is GROUP:
         async with connected(node.kafka_address) as raw:
             await raw.commit("it", "mqtt", 0)
-    elif kind is holds.MQTT_SESSION:
+    elif kind is MQTT_SESSION:
         async with mqtt.connected(node.mqtt_address, "it", **mqtt.PERSISTENT) as device:
             await device.subscribe("a", qos=1)
             await device.disconnect()
@@ -115,7 +118,7 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
 
 
 async def test_the_lag_of_a_dead_group_outlasts_an_unload(node, sdk, monkeypatch):
-    await held_by(holds.GROUP, node, sdk, monkeypatch)
+    await held_by(GROUP, node, sdk, monkeypatch)
     await sdk.admin.topics.unload(TOPIC)
     await until(lambda: [*node.broker.inventory.unloaded()])
     monkeypatch.setattr("broker.service.doctor.hold_rules.LAGGING_S", 0)

@@ -6,8 +6,8 @@ import asyncio
 
 from broker.api.requests import SYSTEM, Delivery, InitialPosition, MessagePosition, OpenConsumer
 from broker.settings import BrokerLimits
-from broker.topic.state.state_records import encode
 from tenants.policies import TopicPolicies
+from tests.broker.records import encode
 from tests.broker.world import TOPIC, Node, Publisher, until, world
 
 ENTRIES, MESSAGES = 1_000, 1_000

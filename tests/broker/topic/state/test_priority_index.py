@@ -2,8 +2,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.topic.state.priority_index import PriorityIndex
-from broker.topic.state.state_records import decode, encode
 from magnetar.entry import Columns, encode_batch, parse_header
+from tests.broker.records import decode, encode
 
 KEYS = st.tuples(st.integers(1, 3), st.integers(0, 70))
 URGENT = encode_batch("p", 0, [b""], publish_time_ms=1, columns=Columns(priorities=[7]))

@@ -7,12 +7,15 @@ from pathlib import Path
 import pytest
 
 from broker.api.requests import SubscriptionKind
-from broker.api.transactions import ProducerEpoch, Status, TransactionInfo, Use
+from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
+from broker.features.groups import records as groups
 from broker.features.groups.api import AssignedMember, Commit, MemberInfo, SubscribedTopic, Wanted
 from broker.features.mqtt import records as mqtt
 from broker.features.mqtt.store import MqttStore
 from broker.features.queues.records import LeasesChanged, QueueSet
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.features.transactions import records as coordinator
+from broker.features.transactions.api import Use
 from broker.topic.state import offset_records as offsets
 from broker.topic.state import transaction_records as transactions
 from broker.topic.state.cursor import FULL_CHUNK
@@ -57,11 +60,10 @@ from broker.topic.state.state_records import (
     SubscriptionDeleted,
     Suspected,
     TopicEpoch,
-    decode,
-    encode,
 )
 from ledger.position import Position
 from magnetar.errors import CorruptRecord
+from tests.broker.records import decode, encode
 
 GOLDEN = Path(__file__).parents[2] / "golden"
 EAST = OriginLedger("east/1700000000000", 2**40)
@@ -93,16 +95,16 @@ RECORDS: dict[str, StateRecord] = {
     "acknowledgements_pending": transactions.AcknowledgementsPending(
         5, transactions.CursorId("s", 9, 2), (transactions.PendingEntry(1, 2, 3, 70, 2**69),), 4
     ),
-    "offsets_pending": transactions.OffsetsPending(5, "g", (Commit("t", 1, 2, "é", 3),)),
+    "offsets_pending": groups.OffsetsPending(5, "g", (Commit("t", 1, 2, "é", 3),)),
     "transaction_ended": transactions.TransactionEnded(5, Status.ABORTED),
     "messages_released": transactions.MessagesReleased(5, 2**50, 2**41),
-    "transaction_begun": transactions.TransactionBegun(INFO),
-    "participants_added": transactions.ParticipantsAdded(5, ("a", "b")),
+    "transaction_begun": coordinator.TransactionBegun(INFO),
+    "participants_added": coordinator.ParticipantsAdded(5, ("a", "b")),
     "priorities_marked": PrioritiesMarked(9, 2**40, 3, b"\x01\x80"),
-    "use_added": transactions.UseAdded(5, Use("t", "é")),
-    "transaction_decided": transactions.TransactionDecided(5, Status.COMMITTED),
-    "transaction_finished": transactions.TransactionFinished(5, Status.COMMITTED),
-    "producer_stored": transactions.ProducerStored(
+    "use_added": coordinator.UseAdded(5, Use("t", "é")),
+    "transaction_decided": coordinator.TransactionDecided(5, Status.COMMITTED),
+    "transaction_finished": coordinator.TransactionFinished(5, Status.COMMITTED),
+    "producer_stored": coordinator.ProducerStored(
         "id", ProducerEpoch(7, 3), ProducerEpoch(7, 2), 100, 2**41, Status.ABORTED
     ),
     "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
@@ -197,8 +199,8 @@ RECORDS: dict[str, StateRecord] = {
     "topic_epoch": TopicEpoch(300, "führung", True),
     "start_moved": offsets.StartMoved(1 << 40),
     "time_marked": offsets.TimeMarked(300, 1_700_000_000_000),
-    "group_positioned": offsets.GroupPositioned("größe", -1, 7),
-    "group_stored": offsets.GroupStored(
+    "group_positioned": groups.GroupPositioned("größe", -1, 7),
+    "group_stored": groups.GroupStored(
         "g",
         "consumer",
         "range",
@@ -207,12 +209,12 @@ RECORDS: dict[str, StateRecord] = {
         7,
         (MemberInfo("m", "i", "c", "/h", 1, 2, {"range": b"\xff"}, b"a"),),
     ),
-    "group_deleted": offsets.GroupDeleted("g"),
-    "offsets_committed": offsets.OffsetsCommitted(
+    "group_deleted": groups.GroupDeleted("g"),
+    "offsets_committed": groups.OffsetsCommitted(
         "g", (Commit("t-partition-1", 5, 1 << 40, "é", 7, 9),)
     ),
-    "offsets_mirrored": offsets.OffsetsMirrored(8),
-    "member_stored": offsets.MemberStored(
+    "offsets_mirrored": groups.OffsetsMirrored(8),
+    "member_stored": groups.MemberStored(
         "g",
         AssignedMember(
             *("m", "i", "c", "/h", 9, -2, 4),
@@ -222,7 +224,7 @@ RECORDS: dict[str, StateRecord] = {
             frozenset({(b"id", 1)}),
         ),
     ),
-    "member_removed": offsets.MemberRemoved("g", "m"),
+    "member_removed": groups.MemberRemoved("g", "m"),
 }
 
 

@@ -1,0 +1,110 @@
+"""Plugs consumer groups into a topic.
+
+An internal topic stores groups, and its owner is their coordinator. Any other topic stores a copy
+of each group's committed offset, for which it keeps messages and reports a backlog (K6).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from broker.features.groups import records
+from broker.features.groups.api import NO_OFFSET, MirroredOffset
+from broker.features.groups.coordinator import Coordinator, GroupContext
+from broker.features.groups.records import GroupPositioned, GroupRecord, OffsetsPending
+from broker.features.groups.store import GroupStore
+from broker.topic.feature import TopicFeature
+from broker.topic.on_done import done
+from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.state.record_format import FeatureRecord
+from broker.topic.topic import Topic
+from magnetar.errors import MagnetarError
+from metadata.unloaded_state import UnloadedState
+from tenants.policies import BacklogQuotaPolicy
+
+GROUP: Final = HoldKind("group", "consumer group", "unconsumed", True, "delete them")
+
+
+class Groups(TopicFeature):
+    """The groups that a topic coordinates, and the positions of those that read it."""
+
+    records = records.FORMAT
+
+    def __init__(self, topic: Topic, context: GroupContext) -> None:
+        self._topic = topic
+        self._context = context
+        self._store = GroupStore()
+        self.positions: dict[str, GroupPositioned] = {}
+        self.coordinator: Coordinator | None = None
+
+    def open_coordinator(self) -> Coordinator:
+        """Return the coordinator of the groups that this internal topic stores."""
+        if self.coordinator is None:
+            topic = self._topic
+            self.coordinator = Coordinator(topic, self._store, topic.write_state, self._context)
+        return self.coordinator
+
+    async def position(self, mirrored: MirroredOffset) -> None:
+        """Durably note a group's committed offset, unless a later one is known."""
+        known = self.positions.get(mirrored.group)
+        if known is None or known.time_ms <= mirrored.time_ms:
+            # Loading moves the log's end offset up to this copy, and clients may commit any offset.
+            offset = min(mirrored.offset, self._topic.log.end_ordinal)
+            self.restore(record := GroupPositioned(mirrored.group, offset, mirrored.time_ms))
+            await done(partial(self._topic.write_state, record))
+
+    def restore(self, record: GroupRecord | GroupPositioned | OffsetsPending) -> None:
+        match record:
+            case GroupPositioned() if record.offset == NO_OFFSET:
+                self.positions.pop(record.group, None)
+            case GroupPositioned():
+                self.positions[record.group] = record
+            case OffsetsPending():
+                self._topic.log.transactions.open[record.transaction_id].attached.append(record)
+            case _:
+                self._store.apply(record)
+
+    def snapshot(self) -> Iterator[FeatureRecord]:
+        yield from self.positions.values()
+        yield from self._store.snapshot()
+
+    def holds(self) -> Iterator[Hold]:
+        policies = self._topic.policies
+        evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
+        keeps = not (policies.retention_ms or evicts)  # K6
+        for name, position in self.positions.items():
+            yield Hold(GROUP, name, position.offset, keeps)
+
+    @property
+    def in_use(self) -> bool:
+        return self.coordinator is not None and self.coordinator.in_use
+
+    @property
+    def prevents_deletion(self) -> str:
+        return "it stores consumer groups" if self._store.commits else ""
+
+    def loaded(self) -> None:
+        if self._store.names or self._store.unmirrored:
+            self.open_coordinator()
+
+    def maintain(self) -> None:
+        if self.coordinator is not None:
+            self.coordinator.maintain()
+
+    def close(self, error: MagnetarError) -> None:
+        if self.coordinator is not None:
+            self.coordinator.close(error)
+
+
+def group_backlogs(topic: Topic) -> dict[str, int]:
+    """Return the number of messages after each consumer group's committed offset."""
+    if topic.features.get(Groups) is None:
+        return {}
+    return {one.name: topic.holds.backlog_messages(one) for one in topic.holds.of_kind(GROUP)}
+
+
+def unloaded_group_backlogs(state: UnloadedState) -> dict[str, int]:
+    """Like `group_backlogs`, for a topic that is not loaded."""
+    return {one.name: one.backlog_messages for one in state.holds if one.kind == GROUP.code}

@@ -1,0 +1,114 @@
+"""Plugs MQTT's sessions and retained messages into the topic that stores the messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from broker.features.mqtt import records
+from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.records import MqttChanged
+from broker.features.mqtt.stats import mqtt_stats, slowest_session
+from broker.features.mqtt.store import MqttStore
+from broker.topic.feature import TopicFeature
+from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.topic import Topic
+from magnetar.admin.topic_values import MqttStats
+from magnetar.errors import MagnetarError
+
+if TYPE_CHECKING:
+    from broker.features.mqtt.coordinator import MqttCoordinator
+
+MQTT_SESSION: Final = HoldKind("mqtt_session", "MQTT session", "unconsumed", True, "end them")
+
+
+class Mqtt(TopicFeature):
+    """The MQTT sessions that read one topic."""
+
+    records = records.FORMAT
+
+    def __init__(self, topic: Topic, context: MqttContext) -> None:
+        self._topic = topic
+        self._context = context
+        self.store = MqttStore(topic.log.stable_ordinal)
+        self.coordinator: MqttCoordinator | None = None
+        self._has_records = False
+        self._slowest: Hold | None = None
+
+    def open_coordinator(self) -> MqttCoordinator:
+        if self.coordinator is None:
+            # Imported late, so that a broker without MQTT clients starts faster.
+            from broker.features.mqtt.coordinator import MqttCoordinator
+
+            self.coordinator = MqttCoordinator(self._topic, self.store, self._context)
+        return self.coordinator
+
+    @property
+    def connections(self) -> int:
+        return 0 if self.coordinator is None else self.coordinator.connections
+
+    def stats(self) -> MqttStats:
+        problem = "" if self.coordinator is None else self.coordinator.problem
+        return mqtt_stats(self.store, self._topic.log.gaps, self.connections, problem)
+
+    def restore(self, record: MqttChanged) -> None:
+        if not self._has_records:
+            self._has_records, self.store = True, MqttStore(record.routed_ordinal)
+        self.store.restore(record)
+
+    def snapshot(self) -> list[MqttChanged]:
+        return self.store.snapshot()
+
+    @property
+    def used_below(self) -> int:
+        return self.store.routed_ordinal
+
+    def holds(self) -> Iterator[Hold]:
+        yield self._slowest or self._find_slowest()
+
+    def refresh_holds(self) -> None:
+        self._find_slowest()
+
+    def _find_slowest(self) -> Hold:
+        """Find the slowest session, which stands for all of them until the next call.
+
+        That takes a pass over all their queues. An old result only keeps more.
+        """
+        store = self.store
+        floor, name = slowest_session(store)
+        first = next((one.share or one.opened.client_id for one in store.sessions.values()), "")
+        self._slowest = Hold(MQTT_SESSION, name or first, min(floor, store.durable_ordinal))
+        return self._slowest
+
+    @property
+    def in_use(self) -> bool:
+        return self.coordinator is not None and self.coordinator.in_use
+
+    @property
+    def prevents_moving(self) -> bool:
+        """Connected clients would have to connect again, and their wills would be published."""
+        return bool(self.connections)
+
+    @property
+    def prevents_deletion(self) -> str:
+        count = len(self.store.retained_by_ordinal)
+        return f"it has {count:,} retained MQTT messages" if count else ""
+
+    def loaded(self) -> None:
+        self.open_coordinator()
+
+    def wake(self) -> None:
+        if self.coordinator is not None:
+            self.coordinator.wake()
+
+    def messages_erased(self) -> None:
+        if self.coordinator is not None:
+            self.coordinator.read_again()
+
+    def maintain(self) -> None:
+        if self.coordinator is not None:
+            self.coordinator.maintain()
+
+    def close(self, error: MagnetarError) -> None:
+        if self.coordinator is not None:
+            self.coordinator.close(error)

@@ -1,0 +1,116 @@
+"""The state records of a transaction coordinator. They need level `TRANSACTIONS`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from enum import IntEnum, unique
+from typing import Final
+
+from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status, TransactionInfo
+from broker.features.transactions.api import Use
+from broker.topic.state.record_fields import Reader, Writer
+from broker.topic.state.record_format import FeatureRecord, RecordFormat
+from broker.topic.state.transaction_records import read_info, read_producer, write_info
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionBegun(FeatureRecord):
+    transaction: TransactionInfo
+
+
+@dataclass(frozen=True, slots=True)
+class ParticipantsAdded(FeatureRecord):
+    transaction_id: int
+    topics: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class UseAdded(FeatureRecord):
+    transaction_id: int
+    use: Use
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionDecided(FeatureRecord):
+    transaction_id: int
+    status: Status
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionFinished(FeatureRecord):
+    """A record that all participants have stored the decision."""
+
+    transaction_id: int
+    status: Status
+
+
+@dataclass(frozen=True, slots=True)
+class ProducerStored(FeatureRecord):
+    """A record of the producer that has a transactional id. NO_PRODUCER removes the id."""
+
+    transactional_id: str
+    producer: ProducerEpoch = NO_PRODUCER
+    previous: ProducerEpoch = NO_PRODUCER
+    """An earlier epoch of the same instance, which may still ask for this one."""
+    timeout_ms: int = 0
+    used_ms: int = 0
+    status: Status = Status.OPEN
+    """How the last transaction of this epoch ended, or OPEN."""
+
+
+CoordinatorRecord = (
+    TransactionBegun
+    | ParticipantsAdded
+    | UseAdded
+    | TransactionDecided
+    | TransactionFinished
+    | ProducerStored
+)
+
+
+@unique
+class _Kind(IntEnum):
+    BEGUN = 85
+    PARTICIPANTS_ADDED = 86
+    DECIDED = 87
+    FINISHED = 88
+    PRODUCER_STORED = 89
+    USE_ADDED = 90
+
+
+def _write(record: CoordinatorRecord) -> Writer:
+    match record:
+        case TransactionBegun(info):
+            return write_info(Writer(_Kind.BEGUN), info)
+        case ParticipantsAdded(transaction_id, topics):
+            return Writer(_Kind.PARTICIPANTS_ADDED).values(transaction_id, len(topics), *topics)
+        case UseAdded(transaction_id, use):
+            return Writer(_Kind.USE_ADDED).values(transaction_id, *use)
+        case TransactionDecided(transaction_id, status):
+            return Writer(_Kind.DECIDED).values(transaction_id, status)
+        case TransactionFinished(transaction_id, status):
+            return Writer(_Kind.FINISHED).values(transaction_id, status)
+        case ProducerStored(name, producer, previous, timeout_ms, used_ms, status):
+            out = Writer(_Kind.PRODUCER_STORED)
+            return out.values(name, *producer, *previous, timeout_ms, used_ms, status)
+
+
+_READERS: Final[Mapping[int, Callable[[Reader], CoordinatorRecord]]] = {
+    _Kind.BEGUN: lambda data: TransactionBegun(read_info(data)),
+    _Kind.PARTICIPANTS_ADDED: lambda data: ParticipantsAdded(
+        data.number(), tuple(data.text() for _ in range(data.number()))
+    ),
+    _Kind.USE_ADDED: lambda data: UseAdded(data.number(), Use(data.text(), data.text())),
+    _Kind.DECIDED: lambda data: TransactionDecided(data.number(), Status(data.number())),
+    _Kind.FINISHED: lambda data: TransactionFinished(data.number(), Status(data.number())),
+    _Kind.PRODUCER_STORED: lambda data: ProducerStored(
+        data.text(),
+        read_producer(data),
+        read_producer(data),
+        data.number(),
+        data.number(),
+        Status(data.number()),
+    ),
+}
+FORMAT: Final = RecordFormat(CoordinatorRecord, _write, _READERS)

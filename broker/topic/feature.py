@@ -1,0 +1,156 @@
+"""The interface through which a feature plugs into a topic.
+
+A broker registers each feature once, in its `FeatureTable`. A topic creates its instance of a
+feature when a request opens it, or when the state ledger has one of its records. A topic that does
+not use a feature therefore pays nothing for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+
+from broker.topic.state.record_format import FeatureRecord, RecordFormat
+from broker.topic.state.record_table import RecordTable, types_of
+from magnetar.errors import MagnetarError
+
+if TYPE_CHECKING:
+    from broker.topic.retention.holds import Hold
+    from broker.topic.subscriptions.subscription import Subscription
+    from broker.topic.topic import Topic
+
+
+class TopicFeature:
+    """A feature's part in one loaded topic. By default, each method does nothing.
+
+    To change its state, a feature applies a record in memory and then calls `Topic.write_state`,
+    in this order, because a snapshot may replace the earlier records at any time.
+    """
+
+    records: ClassVar[RecordFormat]
+    """The records that it stores. They must be `FeatureRecord`s."""
+
+    # --- state
+
+    def restore(self, record: Any) -> None:
+        """Apply one of its records while the topic loads."""
+
+    def snapshot(self) -> Iterable[FeatureRecord]:
+        """Return records from which `restore` rebuilds its whole state."""
+        return ()
+
+    @property
+    def used_below(self) -> int:
+        """The highest ordinal in its state. After a restore, new messages start no lower."""
+        return max((one.ordinal for one in self.holds()), default=0)
+
+    # --- what it needs of the topic
+
+    def holds(self) -> Iterable[Hold]:
+        """Return who needs messages. Retention, quota, statistics and `doctor` all read this."""
+        return ()
+
+    def refresh_holds(self) -> None:
+        """Update the holds, if they cost too much to compute for each call of `holds`."""
+
+    @property
+    def in_use(self) -> bool:
+        """Whether it has clients or pending work, so that the topic must stay loaded."""
+        return False
+
+    @property
+    def prevents_moving(self) -> bool:
+        """Whether moving the topic to balance the load would harm its clients."""
+        return False
+
+    @property
+    def prevents_deletion(self) -> str:
+        """What only a forced deletion may remove apart from its holds, as "it has ...", or ""."""
+        return ""
+
+    # --- events
+
+    @staticmethod
+    def is_needed(topic: Topic) -> bool:
+        """Return whether a loading topic needs the feature even without any of its records."""
+        return False
+
+    def loaded(self) -> None:
+        """Start its work after recovery. This is not called if a request opens it later."""
+
+    def wake(self) -> None:
+        """Handle new readable messages, or a subscription that lost its last consumer."""
+
+    def policies_changed(self) -> None:
+        """Apply the topic's new policies. The subscriptions do so afterwards."""
+
+    def subscription_deleted(self, subscription: Subscription) -> None:
+        """Handle the deletion of a subscription, once that is durable."""
+
+    def messages_erased(self) -> None:
+        """Forget the messages that it has read, because compaction may have erased some."""
+
+    def maintain(self) -> None:
+        """Do periodic work. Retention runs afterwards."""
+
+    def close(self, error: MagnetarError) -> None:
+        """Stop its tasks and timers, and end its clients with this error."""
+
+
+Feature = TypeVar("Feature", bound=TopicFeature)
+
+
+class FeatureTable:
+    """The features of one broker, and the kinds of state records that its topics can store."""
+
+    def __init__(self) -> None:
+        self.records = RecordTable()
+        self.factories: dict[type[TopicFeature], Callable[[Topic], TopicFeature]] = {}
+        self.by_record: dict[type, type[TopicFeature]] = {}
+
+    def add(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
+        """Register a feature. Raises ValueError if one of its kinds of records is taken."""
+        self.records.add(feature.records)
+        self.factories[feature] = create
+        self.by_record.update(dict.fromkeys(types_of(feature.records), feature))
+
+
+class TopicFeatures:
+    """The features that one topic uses. It iterates over them in the order of their creation."""
+
+    __slots__ = ("_created", "_table", "_topic")
+
+    def __init__(self, topic: Topic, table: FeatureTable) -> None:
+        self._topic = topic
+        self._table = table
+        self._created: tuple[TopicFeature, ...] = ()  # one may open another during a loop
+
+    def __iter__(self) -> Iterator[TopicFeature]:
+        return iter(self._created)
+
+    def get(self, feature: type[Feature]) -> Feature | None:
+        """Return the topic's instance of a feature, or None if it does not use the feature."""
+        for one in self._created:
+            if isinstance(one, feature):
+                return one
+        return None
+
+    def open(self, feature: type[Feature]) -> Feature:
+        """Like `get`, but create the instance. Raises NotOwner if the topic is closing."""
+        self._topic.refuse_if_closing()
+        if (found := self.get(feature)) is None:
+            found = cast(Feature, self._table.factories[feature](self._topic))
+            self._created += (found,)
+        return found
+
+    def restore(self, record: FeatureRecord) -> None:
+        """Pass a stored record to the feature that has registered it."""
+        self.open(self._table.by_record[type(record)]).restore(record)
+
+    def loaded(self) -> None:
+        """Start the features of a recovered topic."""
+        for feature in self._table.factories:
+            if feature.is_needed(self._topic):
+                self.open(feature)
+        for one in self._created:
+            one.loaded()
