@@ -24,7 +24,7 @@ Result = TypeVar("Result")
 _log = logging.getLogger(__name__)
 
 
-class Session(Protocol):
+class RevocableSession(Protocol):
     """A long-lived operation, such as a producer or a consumer, that can be ended with an error."""
 
     @property
@@ -37,11 +37,11 @@ class _Authorization(NamedTuple):
     principal: Principal
     operation: str
     resource: Resource
-    session: Session
+    session: RevocableSession
 
 
 class Ending:
-    """A `Session` that calls a function when it is ended."""
+    """A `RevocableSession` that calls a function when it is ended."""
 
     def __init__(self, end: Callable[[MagnetarError], None]) -> None:
         self._end = end
@@ -73,7 +73,7 @@ class Reauthorizer:
         access.on_change(self._mark_changed)
 
     def add(
-        self, principal: Principal, operation: str, resource: Resource, session: Session
+        self, principal: Principal, operation: str, resource: Resource, session: RevocableSession
     ) -> None:
         """Track an authorized session until it is closed."""
         if self._access.on and not principal.is_broker:

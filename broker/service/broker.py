@@ -46,7 +46,7 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.pulling.pull_sessions import PullResult
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.subscriptions.subscription_options import dead_letter_name
 from broker.topic.topic import Topic
 from magnetar.errors import (
@@ -347,7 +347,9 @@ class Broker:
         except Unauthorized as error:
             raise NotPermitted(str(error)) from error
 
-    async def replicate(self, principal: Principal, opening: OpenReplication, link: Link) -> None:
+    async def replicate(
+        self, principal: Principal, opening: OpenReplication, link: ReplicationLink
+    ) -> None:
         """Store the messages that another cluster sends. Raises the error that ends the link."""
         name = await self._authorize(principal, REPLICATE, opening.topic)
         self.peers.check_link(opening.sender, opening.receiver)

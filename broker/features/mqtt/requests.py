@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 
-from broker.access.reauthorization import Session
+from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link import LinkContext
@@ -48,7 +48,7 @@ class MqttRequests:
         self._resolver = context.resolver
 
     async def authorize(
-        self, principal: Principal, topic: TopicName, client_id: str, connection: Session
+        self, principal: Principal, topic: TopicName, client_id: str, connection: RevocableSession
     ) -> Rights:
         """Return a connection's rights. Raises Unauthorized if it has none."""
         self._context.membership.check_serving()

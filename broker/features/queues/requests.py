@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from broker.access.reauthorization import Session
+from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
@@ -283,7 +283,7 @@ class ExchangeRequests:
         return self.router.link(namespace, queue)
 
     def keep_authorized(
-        self, principal: Principal, namespace: str, name: str, use: Session
+        self, principal: Principal, namespace: str, name: str, use: RevocableSession
     ) -> None:
         """End a consumer when it loses its permission or its credentials."""
         operation, resource = _for_queue(name, CONSUME), queue_resource(namespace, name)

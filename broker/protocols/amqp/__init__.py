@@ -2,7 +2,7 @@
 
 - `handler`: the port.
 - `connection`: reads a client's frames, and opens and closes its channels.
-- `link`: what a connection's channels share: the socket, the login and the exclusive queues.
+- `client`: what a connection's channels share: the socket, the login and the exclusive queues.
 - `login`: the handshake.
 - `channel`: dispatches a channel's methods, and runs its transactions.
 - `declarations`: the methods for exchanges, queues and bindings.

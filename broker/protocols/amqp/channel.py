@@ -6,24 +6,24 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
+from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.consuming import Consuming
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code, Refusal, described
-from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import InvalidArgument, MagnetarError
 
 
 class Channel:
-    def __init__(self, link: Link, number: int) -> None:
-        self._link = link
+    def __init__(self, client: Client, number: int) -> None:
+        self._client = client
         self._number = number
         self.is_closing = False
         """Whether the broker has closed the channel, and waits for the client's confirmation."""
-        self.publishing = publishing = Publishing(link, number, self.fail)
-        declarations = Declarations(link, number, publishing)
-        self.consuming = consuming = Consuming(link, number, declarations, publishing, self.fail)
+        self.publishing = publishing = Publishing(client, number, self.fail)
+        declarations = Declarations(client, number, publishing)
+        self.consuming = consuming = Consuming(client, number, declarations, publishing, self.fail)
         self._handlers: dict[Method, Callable[..., Awaitable[None]]] = {
             Method.CHANNEL_FLOW: consuming.flow,
             Method.ACCESS_REQUEST: self._access,
@@ -66,11 +66,11 @@ class Channel:
         if self.is_closing:
             return
         if code.closes_connection:
-            self._link.fail(error)
+            self._client.fail(error)
         else:
             self.close()
             ids = method.ids if method else (0, 0)
-            self._link.send(self._number, Method.CHANNEL_CLOSE, code, text, *ids)
+            self._client.send(self._number, Method.CHANNEL_CLOSE, code, text, *ids)
 
     async def finish(self) -> None:
         """Wait until the channel's publishes and acknowledgements are durable."""
@@ -86,14 +86,14 @@ class Channel:
         pass
 
     async def _access(self, *_values: object) -> None:
-        self._link.send(self._number, Method.ACCESS_REQUEST_OK, 1)
+        self._client.send(self._number, Method.ACCESS_REQUEST_OK, 1)
 
     async def _select_confirms(self, no_wait: bool) -> None:
         if self.publishing.transaction is not None:
             raise InvalidArgument("cannot switch from tx to confirm mode; use another channel")
         self.publishing.select_confirms()
         if not no_wait:
-            self._link.send(self._number, Method.CONFIRM_SELECT_OK)
+            self._client.send(self._number, Method.CONFIRM_SELECT_OK)
 
     async def _select_transactions(self) -> None:
         if self.publishing.confirms:
@@ -101,7 +101,7 @@ class Channel:
         if self.publishing.transaction is None:
             await self.publishing.stored()
             self.publishing.transaction, self.consuming.transaction = [], []
-        self._link.send(self._number, Method.TX_SELECT_OK)
+        self._client.send(self._number, Method.TX_SELECT_OK)
 
     def _check_transactional(self) -> None:
         if self.publishing.transaction is None:
@@ -112,10 +112,10 @@ class Channel:
         self._check_transactional()
         await self.publishing.commit()
         await self.consuming.commit()
-        self._link.send(self._number, Method.TX_COMMIT_OK)
+        self._client.send(self._number, Method.TX_COMMIT_OK)
 
     async def _roll_back(self) -> None:
         self._check_transactional()
         self.publishing.roll_back()
         self.consuming.roll_back()
-        self._link.send(self._number, Method.TX_ROLLBACK_OK)
+        self._client.send(self._number, Method.TX_ROLLBACK_OK)

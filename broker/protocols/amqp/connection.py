@@ -11,8 +11,8 @@ from typing import Any, Final, NoReturn, cast
 from broker.features.queues.context import future_of
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.channel import Channel
+from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code, Refusal, described
-from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
 from broker.protocols.handler import HandlerContext
@@ -38,7 +38,7 @@ class _Disconnected(Exception):
     """The socket has ended, and its frames are handled."""
 
 
-class Connection(asyncio.Protocol):
+class AmqpConnection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
     def __init__(self, context: HandlerContext, connections: set[OpenConnection]) -> None:
@@ -55,34 +55,34 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._link = Link(self._context.broker, self._transport, self._fail)
+        self._client = Client(self._context.broker, self._transport, self._fail)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
-            self._serve(), name=f"AMQP client {self._link.address}"
+            self._serve(), name=f"AMQP client {self._client.address}"
         )
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
         self._received += data
         self._silent_beats = 0
-        self._link.changed.wake()
+        self._client.changed.wake()
         limit = READ_AHEAD_BYTES if self._is_open else 2 * MAX_LOGIN_FRAME_BYTES
         if len(self._received) > limit and not self._is_read_paused:
             self._is_read_paused = True
             self._transport.pause_reading()
 
     def pause_writing(self) -> None:
-        self._link.is_write_paused = True
+        self._client.is_write_paused = True
 
     def resume_writing(self) -> None:
-        self._link.is_write_paused = False
-        self._link.changed.wake()
+        self._client.is_write_paused = False
+        self._client.changed.wake()
         for channel in self._channels.values():
             channel.consuming.offer()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._is_lost = self._link.is_write_paused = True
-        self._link.changed.wake()
+        self._is_lost = self._client.is_write_paused = True
+        self._client.changed.wake()
         self._interrupt_after(CLOSE_TIMEOUT_S)
 
     @property
@@ -107,34 +107,34 @@ class Connection(asyncio.Protocol):
 
     def _ended(self, _task: asyncio.Task[None]) -> None:
         self._release()
-        self._link.flush()
+        self._client.flush()
         self._connections.discard(self)
-        if self._link.is_write_paused:
+        if self._client.is_write_paused:
             self._transport.abort()
         else:
             self._transport.close()
 
     def _release(self) -> list[asyncio.Future[MagnetarError | None]]:
         """Requeue the unacknowledged messages, and start deleting the exclusive queues."""
-        link = self._link
+        client = self._client
         while self._channels:
             self._channels.popitem()[1].close()
-        names, link.exclusive_queues = link.exclusive_queues, {}
-        release = partial(link.requests.release, link.namespace, link.connection_id)
+        names, client.exclusive_queues = client.exclusive_queues, {}
+        release = partial(client.requests.release, client.namespace, client.connection_id)
         return [future_of(partial(release, name)) for name in names]
 
     # --- the life of the connection
 
     async def _serve(self) -> None:
-        link = self._link
+        client = self._client
         try:
-            async with asyncio.timeout(link.limits.login_timeout_s) as self._limit:
+            async with asyncio.timeout(client.limits.login_timeout_s) as self._limit:
                 await self._open()
                 if self._failure is None and not self._is_lost:
                     self._limit.reschedule(None)
                 beating = asyncio.create_task(self._beat(), name="AMQP heartbeats")
                 try:
-                    await link.broker.while_authenticated(link.principal, self._handle_frames())
+                    await client.broker.while_authenticated(client.principal, self._handle_frames())
                 finally:
                     beating.cancel()
         except (_Disconnected, TimeoutError):
@@ -142,25 +142,25 @@ class Connection(asyncio.Protocol):
         except MagnetarError as error:
             self._failure = self._failure or error
         except Exception:
-            _log.exception("a request of AMQP client %s failed", link.address)
+            _log.exception("a request of AMQP client %s failed", client.address)
             self._failure = Refusal(Code.INTERNAL_ERROR, "a request failed; see the broker's log")
         self._limit = None
         if self._failure is not None and not self._is_lost:
             await self._close_with(self._failure)
 
     async def _open(self) -> None:
-        link, size = self._link, len(methods.PROTOCOL_HEADER)
+        client, size = self._client, len(methods.PROTOCOL_HEADER)
         while len(self._received) < size:
             await self._more()
         if self._received[:size] != methods.PROTOCOL_HEADER:
-            link.write(methods.PROTOCOL_HEADER)
+            client.write(methods.PROTOCOL_HEADER)
             raise _Disconnected
         del self._received[:size]
-        if len(self._connections) > link.limits.max_connections:
+        if len(self._connections) > client.limits.max_connections:
             raise Refusal(
-                Code.RESOURCE_ERROR, too_many_connections(AMQP, link.limits.max_connections)
+                Code.RESOURCE_ERROR, too_many_connections(AMQP, client.limits.max_connections)
             )
-        await shake_hands(link, self._context.cluster_id, self._expect)
+        await shake_hands(client, self._context.cluster_id, self._expect)
         self._is_open = True
 
     async def _expect(self, wanted: Method) -> list[Any]:
@@ -173,35 +173,35 @@ class Connection(asyncio.Protocol):
         raise Refusal(Code.COMMAND_INVALID, f"expected {wanted.name}")
 
     async def _beat(self) -> None:
-        link = self._link
-        while link.heartbeat_s:
-            await link.broker.clock.sleep(link.heartbeat_s / 2)
-            if not link.is_write_paused:
-                link.write(methods.HEARTBEAT_FRAME)
-            self._silent_beats += not self._is_read_paused or link.is_write_paused
+        client = self._client
+        while client.heartbeat_s:
+            await client.broker.clock.sleep(client.heartbeat_s / 2)
+            if not client.is_write_paused:
+                client.write(methods.HEARTBEAT_FRAME)
+            self._silent_beats += not self._is_read_paused or client.is_write_paused
             if self._silent_beats > MISSED_HEARTBEATS:
-                _log.info("AMQP client %s has missed its heartbeats", link.address)
+                _log.info("AMQP client %s has missed its heartbeats", client.address)
                 self._transport.abort()
                 return
 
     async def _close_with(self, error: MagnetarError) -> None:
-        link, (code, text) = self._link, described(error)
-        if _closings.should_log(link.address.host):
-            _log.info("closing the connection of AMQP client %s: %s", link.address, error)
+        client, (code, text) = self._client, described(error)
+        if _closings.should_log(client.address.host):
+            _log.info("closing the connection of AMQP client %s: %s", client.address, error)
         with suppress(TimeoutError, MagnetarError):  # so that the client gets its confirms
             async with asyncio.timeout(CLOSE_TIMEOUT_S / 3):
                 for channel in [*self._channels.values()]:
                     await channel.publishing.stored()
         self._release()
         ids = self._method.ids if self._method else (0, 0)
-        link.send(0, Method.CONNECTION_CLOSE, code, text, *ids)
+        client.send(0, Method.CONNECTION_CLOSE, code, text, *ids)
         ends = Method.CONNECTION_CLOSE.prefix, Method.CONNECTION_CLOSE_OK.prefix
         with suppress(TimeoutError, MagnetarError, _Disconnected):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 while (found := await self._next_frame())[1] or found[2][:4] not in ends:
                     await yield_to_loop()
                 if found[2][:4] == Method.CONNECTION_CLOSE.prefix:
-                    link.send(0, Method.CONNECTION_CLOSE_OK)
+                    client.send(0, Method.CONNECTION_CLOSE_OK)
 
     # --- frames
 
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
         if self._is_read_paused:
             self._is_read_paused = False
             self._transport.resume_reading()
-        await self._link.changed.wait()
+        await self._client.changed.wait()
 
     async def _next_frame(self) -> tuple[int, int, bytes]:
         """Return the type, the channel and the payload."""
@@ -219,7 +219,8 @@ class Connection(asyncio.Protocol):
         while len(received) < FRAME_HEADER.size:
             await self._more()
         kind, channel, size = FRAME_HEADER.unpack_from(received)
-        if size > (limit := self._link.max_frame_bytes if self._is_open else MAX_LOGIN_FRAME_BYTES):
+        limit = self._client.max_frame_bytes if self._is_open else MAX_LOGIN_FRAME_BYTES
+        if size > limit:
             raise Refusal(Code.FRAME_ERROR, f"a frame has {size:,} bytes; the limit is {limit:,}")
         while len(received) <= (end := FRAME_HEADER.size + size):
             await self._more()
@@ -230,18 +231,18 @@ class Connection(asyncio.Protocol):
         return kind, channel, payload
 
     async def _handle_frames(self) -> NoReturn:
-        link = self._link
+        client = self._client
         while True:
             for _ in range(FRAMES_PER_TURN):
                 if self._failure is not None:
                     raise self._failure
                 await self._handle(*await self._next_frame())
-                while link.is_write_paused and self._has_unread_responses():
-                    await link.changed.wait()
+                while client.is_write_paused and self._has_unread_responses():
+                    await client.changed.wait()
             await yield_to_loop()
 
     def _has_unread_responses(self) -> bool:
-        limit = self._link.limits.pending_bytes
+        limit = self._client.limits.pending_bytes
         return not self._is_lost and self._transport.get_write_buffer_size() > limit
 
     async def _handle(self, kind: int, number: int, payload: bytes) -> None:
@@ -269,24 +270,24 @@ class Connection(asyncio.Protocol):
                 channel.fail(error, method or Method.BASIC_PUBLISH)
 
     async def _opens_or_closes(self, number: int) -> bool:
-        link, channel = self._link, self._channels.get(number)
+        client, channel = self._client, self._channels.get(number)
         match self._method:
             case Method.CHANNEL_OPEN if channel is not None:
                 raise Refusal(Code.CHANNEL_ERROR, f"channel {number} is already open")
-            case Method.CHANNEL_OPEN if number > link.max_channels:
+            case Method.CHANNEL_OPEN if number > client.max_channels:
                 raise Refusal(
                     Code.NOT_ALLOWED,
-                    f"invalid channel {number}; the limit is {link.max_channels:,} (setting"
+                    f"invalid channel {number}; the limit is {client.max_channels:,} (setting"
                     " amqp.max_channels)",
                 )
             case Method.CHANNEL_OPEN:
-                self._channels[number] = Channel(link, number)
-                link.send(number, Method.CHANNEL_OPEN_OK, b"")
+                self._channels[number] = Channel(client, number)
+                client.send(number, Method.CHANNEL_OPEN_OK, b"")
             case Method.CHANNEL_CLOSE if channel is not None:
                 await channel.finish()
                 if not channel.is_closing:  # otherwise both have closed it, and both confirm
                     self._channels.pop(number).close()
-                link.send(number, Method.CHANNEL_CLOSE_OK)
+                client.send(number, Method.CHANNEL_CLOSE_OK)
             case Method.CHANNEL_CLOSE_OK:
                 if channel is not None and channel.is_closing:
                     del self._channels[number]
@@ -295,16 +296,16 @@ class Connection(asyncio.Protocol):
         return True
 
     async def _handle_own(self, method: Method, values: list[Any]) -> None:
-        link = self._link
+        client = self._client
         if method is Method.CONNECTION_UPDATE_SECRET:
-            await update_secret(link, values[0])
+            await update_secret(client, values[0])
         elif method is Method.CONNECTION_CLOSE:
             for channel in [*self._channels.values()]:
                 await channel.finish()
-            async with link.requests.in_time():
+            async with client.requests.in_time():
                 await asyncio.gather(*self._release())
             if self._failure is None:
-                link.send(0, Method.CONNECTION_CLOSE_OK)
+                client.send(0, Method.CONNECTION_CLOSE_OK)
             raise _Disconnected
         elif method not in (Method.CONNECTION_BLOCKED, Method.CONNECTION_UNBLOCKED):
             raise Refusal(Code.COMMAND_INVALID, f"a client cannot send {method.name} on channel 0")

@@ -16,9 +16,9 @@ from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.values import Queue
+from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code, Refusal
-from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.abridge import quoted
@@ -35,7 +35,7 @@ consumers to follow. It asks for that with `global` only if the server calls its
 
 
 class Consumer:
-    """A `Sink` of a queue, and a `Session` whose permission is checked again."""
+    """A `Sink` of a queue, and a `RevocableSession` whose permission is checked again."""
 
     def __init__(
         self, channel: Consuming, tag: str, receiver: Receiver, prefetch: int, no_ack: bool
@@ -59,7 +59,7 @@ class Consumer:
         return max(room, 0)
 
     def credit(self) -> int:
-        return 0 if self._channel.link.is_write_paused else self._room()
+        return 0 if self._channel.client.is_write_paused else self._room()
 
     def deliver(self, message: Message, held: Held) -> bool:
         if not self._room():
@@ -67,7 +67,7 @@ class Consumer:
         channel = self._channel
         tag = channel.track(held, self, no_ack=self.no_ack)
         fields = self.tag, tag, held.is_redelivered, message.exchange, message.routing_key
-        channel.link.send_message(channel.number, message, Method.BASIC_DELIVER, *fields)
+        channel.client.send_message(channel.number, message, Method.BASIC_DELIVER, *fields)
         return True
 
     def cancelled(self, error: MagnetarError) -> None:
@@ -85,13 +85,13 @@ class _Delivery(NamedTuple):
 class Consuming:
     def __init__(
         self,
-        link: Link,
+        client: Client,
         number: int,
         declarations: Declarations,
         publishing: Publishing,
         fail: Callable[[MagnetarError], None],
     ) -> None:
-        self.link = link
+        self.client = client
         self.number = number
         self.fail = fail
         self._declarations = declarations
@@ -114,7 +114,7 @@ class Consuming:
     async def flow(self, is_active: bool) -> None:
         if not is_active:
             raise Refusal(Code.NOT_IMPLEMENTED, "active=false is not supported; use basic.qos")
-        self.link.send(self.number, Method.CHANNEL_FLOW_OK, True)
+        self.client.send(self.number, Method.CHANNEL_FLOW_OK, True)
 
     async def qos(self, size_bytes: int, count: int, is_global: bool) -> None:
         if size_bytes:
@@ -123,18 +123,18 @@ class Consuming:
             self.shared_prefetch = count
         else:
             self._prefetch = count
-            if self.link.client_properties.get("product") == RAISES_PREFETCH:
+            if self.client.client_properties.get("product") == RAISES_PREFETCH:
                 for consumer in self.consumers.values():
                     consumer.prefetch = count
-        self.link.send(self.number, Method.BASIC_QOS_OK)
+        self.client.send(self.number, Method.BASIC_QOS_OK)
         self.offer()
 
     # --- consumers
 
     async def _receiver(self, name: str) -> Receiver:
-        link, name = self.link, self._declarations.queue_name(name)
-        found = await link.requests.link(
-            link.principal, CONSUME, link.namespace, name, link.connection_id
+        client, name = self.client, self._declarations.queue_name(name)
+        found = await client.requests.link(
+            client.principal, CONSUME, client.namespace, name, client.connection_id
         )
         return found.receiver
 
@@ -149,13 +149,13 @@ class Consuming:
         no_wait: bool,
         arguments: bytes,
     ) -> None:
-        link = self.link
-        tag = tag or link.requests.new_queue_name("amq.ctag-")
+        client = self.client
+        tag = tag or client.requests.new_queue_name("amq.ctag-")
         if tag in self.consumers:
             raise Refusal(Code.NOT_ALLOWED, f"attempt to reuse consumer tag {quoted(tag)}")
-        if len(self.consumers) >= link.limits.max_consumers:
+        if len(self.consumers) >= client.limits.max_consumers:
             raise InvalidArgument(
-                f"limit of consumers reached ({link.limits.max_consumers:,} per channel; setting"
+                f"limit of consumers reached ({client.limits.max_consumers:,} per channel; setting"
                 " amqp.max_consumers)"
             )
         priority = decode_table(arguments).get("x-priority", 0)
@@ -165,10 +165,14 @@ class Consuming:
             queue = await self._declare_reply_queue(tag, no_ack)
         consumer = Consumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
         attach = Attach(
-            name=tag, exclusive=exclusive, priority=priority, host=link.address.host, protocol=AMQP
+            name=tag,
+            exclusive=exclusive,
+            priority=priority,
+            host=client.address.host,
+            protocol=AMQP,
         )
         try:
-            async with link.requests.in_time():
+            async with client.requests.in_time():
                 consumer.number = await consumer.receiver.attach(consumer, attach)
         except ConsumerBusy as error:
             raise Refusal(Code.ACCESS_REFUSED, str(error)) from None
@@ -177,19 +181,19 @@ class Consuming:
             return
         self.consumers[tag] = consumer
         name = self._declarations.queue_name(queue)
-        link.requests.keep_authorized(link.principal, link.namespace, name, consumer)
+        client.requests.keep_authorized(client.principal, client.namespace, name, consumer)
         if not no_wait:
-            link.send(self.number, Method.BASIC_CONSUME_OK, tag)
+            client.send(self.number, Method.BASIC_CONSUME_OK, tag)
         self.offer([consumer])
 
     async def _declare_reply_queue(self, tag: str, no_ack: bool) -> str:
-        link = self.link
+        client = self.client
         if not no_ack:
             raise InvalidArgument("reply consumer cannot acknowledge; set no_ack")
         if self._reply_tag is not None:
             raise InvalidArgument("reply consumer already set; use another channel")
-        name = link.requests.new_queue_name(REPLY_PREFIX)
-        queue = Queue(name, durable=False, auto_delete=True, holder=link.connection_id)
+        name = client.requests.new_queue_name(REPLY_PREFIX)
+        queue = Queue(name, durable=False, auto_delete=True, holder=client.connection_id)
         await self._declarations.declare(queue, is_generated=True)
         self._reply_tag, self._publishing.reply_queue = tag, name
         return name
@@ -198,19 +202,19 @@ class Consuming:
         if (consumer := self.consumers.pop(tag, None)) is not None:
             consumer.closed = True
         if tag == self._reply_tag:
-            self.link.exclusive_queues.pop(self._publishing.reply_queue, None)
+            self.client.exclusive_queues.pop(self._publishing.reply_queue, None)
             self._reply_tag, self._publishing.reply_queue = None, ""
         return consumer
 
     async def _cancel(self, tag: str, *, is_leaving: bool = False) -> None:
         if (consumer := self._remove(tag)) is not None:
-            async with self.link.requests.in_time():
+            async with self.client.requests.in_time():
                 await consumer.receiver.cancel(consumer.number, is_leaving=is_leaving)
 
     async def cancel(self, tag: str, no_wait: bool) -> None:
         await self._cancel(tag)
         if not no_wait:
-            self.link.send(self.number, Method.BASIC_CANCEL_OK, tag)
+            self.client.send(self.number, Method.BASIC_CANCEL_OK, tag)
 
     def cancelled(self, consumer: Consumer, error: MagnetarError) -> None:
         if consumer.closed or self._remove(consumer.tag) is None:
@@ -223,8 +227,8 @@ class Consuming:
             self._notify_cancelled(consumer.tag)
 
     def _notify_cancelled(self, tag: str) -> None:
-        if self.link.supports("consumer_cancel_notify") and not self._is_closed:
-            self.link.send(self.number, Method.BASIC_CANCEL, tag, True)
+        if self.client.supports("consumer_cancel_notify") and not self._is_closed:
+            self.client.send(self.number, Method.BASIC_CANCEL, tag, True)
 
     async def delete_queue(self, *values: Any) -> None:
         """Respond before this channel's consumers are cancelled, or py-amqp fails the call."""
@@ -239,17 +243,17 @@ class Consuming:
     async def get(self, _: int, queue: str, no_ack: bool) -> None:
         await self._publishing.stored()
         receiver = await self._receiver(queue)
-        async with self.link.requests.in_time():
+        async with self.client.requests.in_time():
             found, remaining = await receiver.get()
         if found is None:
-            self.link.send(self.number, Method.BASIC_GET_EMPTY, "")
+            self.client.send(self.number, Method.BASIC_GET_EMPTY, "")
         elif self._is_closed:
             found[1].settle(Outcome.UNUSED)
         else:
             message, held = found
             tag = self.track(held, None, no_ack=no_ack)
             fields = tag, held.is_redelivered, message.exchange, message.routing_key, remaining
-            self.link.send_message(self.number, message, Method.BASIC_GET_OK, *fields)
+            self.client.send_message(self.number, message, Method.BASIC_GET_OK, *fields)
 
     # --- outcomes
 
@@ -280,7 +284,7 @@ class Consuming:
         deliveries, self._deliveries = self._deliveries, {}
         self._settle([(tag, one, Outcome.REQUEUE) for tag, one in deliveries.items()])
         if responds:
-            self.link.send(self.number, Method.BASIC_RECOVER_OK)
+            self.client.send(self.number, Method.BASIC_RECOVER_OK)
 
     def _answered(self, tag: int, multiple: bool, kind: Kind) -> None:
         deliveries = self._deliveries
@@ -308,7 +312,7 @@ class Consuming:
 
     async def _settled(self) -> None:
         receivers, self._receivers = self._receivers, {}
-        async with self.link.requests.in_time():
+        async with self.client.requests.in_time():
             for receiver in receivers:
                 await receiver.settled()
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
 from broker.features.queues.routing.values import Binding, Exchange, Queue, QueueCounts
-from broker.protocols.amqp.link import Link
+from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import ResourceNotFound
@@ -15,17 +15,17 @@ from magnetar.errors import ResourceNotFound
 class Declarations:
     """A response that counts messages includes those that the channel has published before."""
 
-    def __init__(self, link: Link, number: int, publishing: Publishing) -> None:
-        self._link = link
-        self._requests = link.requests
-        self._caller = link.principal, link.namespace
+    def __init__(self, client: Client, number: int, publishing: Publishing) -> None:
+        self._client = client
+        self._requests = client.requests
+        self._caller = client.principal, client.namespace
         self._number = number
         self._publishing = publishing
         self._last_queue = ""
 
     def _respond(self, no_wait: bool, method: Method, *values: Any) -> None:
         if not no_wait:
-            self._link.send(self._number, method, *values)
+            self._client.send(self._number, method, *values)
 
     def queue_name(self, given: str) -> str:
         """An empty name stands for the last queue that the channel has declared."""
@@ -81,12 +81,13 @@ class Declarations:
         arguments: bytes,
     ) -> None:
         await self._publishing.stored()
-        connection = self._link.connection_id
+        connection = self._client.connection_id
         if given == REPLY_TO:
             name, counts = given, QueueCounts(0, 1)
         elif passive or given.startswith(REPLY_PREFIX):  # a responder checks for its requester
             name = self.queue_name(given)
-            for stored in [*self._link.waits_until_stored.values()]:  # JMS browses on a new channel
+            # Wait for all channels, because JMS browses on a new one.
+            for stored in [*self._client.waits_until_stored.values()]:
                 await stored()
             counts = await self._requests.count(*self._caller, name, connection)
         else:
@@ -98,7 +99,7 @@ class Declarations:
 
     async def declare(self, wanted: Queue, *, is_generated: bool) -> QueueCounts:
         if wanted.holder:  # first, because a request that fails may still take effect
-            self._link.hold(wanted.name)
+            self._client.hold(wanted.name)
         return await self._requests.declare_queue(*self._caller, wanted, is_generated=is_generated)
 
     async def _bind(
@@ -106,7 +107,7 @@ class Declarations:
     ) -> None:
         name = self.queue_name(queue)
         binding = Binding(exchange, name, key if key or queue else name, arguments)
-        await self._requests.bind(*self._caller, binding, self._link.connection_id, remove=remove)
+        await self._requests.bind(*self._caller, binding, self._client.connection_id, remove=remove)
 
     async def bind_queue(
         self, _: int, queue: str, exchange: str, key: str, no_wait: bool, arguments: bytes
@@ -122,7 +123,7 @@ class Declarations:
 
     async def purge_queue(self, _: int, queue: str, no_wait: bool) -> None:
         await self._publishing.stored()
-        name, connection = self.queue_name(queue), self._link.connection_id
+        name, connection = self.queue_name(queue), self._client.connection_id
         purged = await self._requests.purge(*self._caller, name, connection)
         self._respond(no_wait, Method.QUEUE_PURGE_OK, purged)
 
@@ -130,9 +131,9 @@ class Declarations:
         self, _: int, queue: str, if_unused: bool, if_empty: bool, no_wait: bool
     ) -> None:
         await self._publishing.stored()
-        name, connection = self.queue_name(queue), self._link.connection_id
+        name, connection = self.queue_name(queue), self._client.connection_id
         deleted = await self._requests.delete_queue(
             *self._caller, name, connection, if_unused=if_unused, if_empty=if_empty
         )
-        self._link.exclusive_queues.pop(name, None)
+        self._client.exclusive_queues.pop(name, None)
         self._respond(no_wait, Method.QUEUE_DELETE_OK, deleted)

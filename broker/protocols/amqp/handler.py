@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from broker.protocols.amqp.connection import Connection
+from broker.protocols.amqp.connection import AmqpConnection
 from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import AMQP
@@ -16,4 +16,4 @@ class AmqpHandler(TcpHandler):
     protocol = AMQP
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(Connection, context, self.connections)
+        return partial(AmqpConnection, context, self.connections)

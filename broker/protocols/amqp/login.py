@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from broker.features.queues.routing.table import decode_table, encode_table
+from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Client
 from broker.protocols.amqp.errors import Code, Refusal
-from broker.protocols.amqp.link import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Link
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import full_namespace, password_header
 from magnetar import __version__
@@ -29,7 +29,7 @@ CAPABILITIES: Final = (
 
 
 async def shake_hands(
-    link: Link, cluster_id: str, expect: Callable[[Method], Awaitable[list[Any]]]
+    client: Client, cluster_id: str, expect: Callable[[Method], Awaitable[list[Any]]]
 ) -> None:
     properties = {
         "product": "Magnetar",
@@ -38,40 +38,42 @@ async def shake_hands(
         "cluster_name": cluster_id,
         "capabilities": dict.fromkeys(CAPABILITIES, True),
     }
-    link.send(0, Method.CONNECTION_START, 0, 9, encode_table(properties), MECHANISMS, b"en_US")
+    client.send(0, Method.CONNECTION_START, 0, 9, encode_table(properties), MECHANISMS, b"en_US")
     given, mechanism, response, _locale = await expect(Method.CONNECTION_START_OK)
-    link.client_properties = decode_table(given)
-    link.user, header = _credentials(mechanism, response)
-    await link.credentials.log_in(header)
-    link.principal = link.credentials.principal_for(link)
+    client.client_properties = decode_table(given)
+    client.user, header = _credentials(mechanism, response)
+    await client.credentials.log_in(header)
+    client.principal = client.credentials.principal_for(client)
 
-    limits = link.limits
-    link.send(0, Method.CONNECTION_TUNE, limits.max_channels, MAX_FRAME_BYTES, limits.heartbeat_s)
-    channels, frame_bytes, link.heartbeat_s = await expect(Method.CONNECTION_TUNE_OK)
+    limits = client.limits
+    client.send(0, Method.CONNECTION_TUNE, limits.max_channels, MAX_FRAME_BYTES, limits.heartbeat_s)
+    channels, frame_bytes, client.heartbeat_s = await expect(Method.CONNECTION_TUNE_OK)
     if 0 < frame_bytes < MIN_FRAME_BYTES or frame_bytes > MAX_FRAME_BYTES:
         raise Refusal(
             Code.NOT_ALLOWED,
             f"invalid frame_max {frame_bytes}; use {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}",
         )
-    link.max_channels = min(channels or limits.max_channels, limits.max_channels)
-    link.max_frame_bytes = frame_bytes or MAX_FRAME_BYTES
+    client.max_channels = min(channels or limits.max_channels, limits.max_channels)
+    client.max_frame_bytes = frame_bytes or MAX_FRAME_BYTES
 
     host = (await expect(Method.CONNECTION_OPEN))[0]
-    link.namespace = full_namespace(host.removeprefix("/"))
+    client.namespace = full_namespace(host.removeprefix("/"))
     try:
-        link.max_message_bytes = await link.requests.open_namespace(link.principal, link.namespace)
+        client.max_message_bytes = await client.requests.open_namespace(
+            client.principal, client.namespace
+        )
     except (InvalidArgument, TopicNotFound):
         raise Refusal(
             Code.NOT_ALLOWED,
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",
         ) from None
-    link.send(0, Method.CONNECTION_OPEN_OK, "")
+    client.send(0, Method.CONNECTION_OPEN_OK, "")
 
 
-async def update_secret(link: Link, secret: bytes) -> None:
-    header = password_header(link.user, secret.decode(errors="replace"))
-    await link.credentials.log_in(header, again=True)
-    link.send(0, Method.CONNECTION_UPDATE_SECRET_OK)
+async def update_secret(client: Client, secret: bytes) -> None:
+    header = password_header(client.user, secret.decode(errors="replace"))
+    await client.credentials.log_in(header, again=True)
+    client.send(0, Method.CONNECTION_UPDATE_SECRET_OK)
 
 
 def _credentials(mechanism: str, response: bytes) -> tuple[str, str]:

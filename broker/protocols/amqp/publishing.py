@@ -13,8 +13,8 @@ from broker.features.queues.exchanges.appender import QueueFull
 from broker.features.queues.requests import REPLY_TO, check_size
 from broker.features.queues.routing.message import Message, Properties, Property, parse_properties
 from broker.features.queues.routing.values import Queue
+from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code, Refusal
-from broker.protocols.amqp.link import Link
 from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
@@ -39,8 +39,8 @@ class _Incoming:
 
 
 class Publishing:
-    def __init__(self, link: Link, number: int, fail: Callable[[MagnetarError], None]) -> None:
-        self._link = link
+    def __init__(self, client: Client, number: int, fail: Callable[[MagnetarError], None]) -> None:
+        self._client = client
         self._number = number
         self._fail = fail
         self.incoming: _Incoming | None = None
@@ -56,7 +56,7 @@ class Publishing:
         self._failure: MagnetarError | None = None
         self._permitted: set[tuple[str, ...]] = set()
         self._permitted_until_s = 0.0
-        link.waits_until_stored[number] = self.stored
+        client.waits_until_stored[number] = self.stored
 
     @property
     def confirms(self) -> bool:
@@ -67,7 +67,7 @@ class Publishing:
 
     def close(self) -> None:
         self._is_closed, self.incoming = True, None
-        self._link.waits_until_stored.pop(self._number, None)
+        self._client.waits_until_stored.pop(self._number, None)
         self.roll_back()
 
     # --- frames
@@ -96,7 +96,7 @@ class Publishing:
         if not incoming.missing_bytes:
             self.incoming, body = None, b"".join(incoming.parts)
             message = Message(incoming.exchange, incoming.routing_key, incoming.properties, body)
-            if self._link.broker.access.on:
+            if self._client.broker.access.on:
                 await self._authorize(message)
             if self.transaction is None:
                 self._buffer(-self._buffered_bytes)
@@ -106,29 +106,29 @@ class Publishing:
                 self.transaction.append((message, incoming.is_mandatory))
 
     async def _check_size(self, size_bytes: int) -> None:
-        if size_bytes > (link := self._link).max_message_bytes:  # the policy may have changed
-            link.max_message_bytes = await link.requests.open_namespace(
-                link.principal, link.namespace
+        if size_bytes > (client := self._client).max_message_bytes:  # the policy may have changed
+            client.max_message_bytes = await client.requests.open_namespace(
+                client.principal, client.namespace
             )
-            check_size(size_bytes, link.max_message_bytes)
+            check_size(size_bytes, client.max_message_bytes)
 
     def _buffer(self, size_bytes: int) -> None:
-        link = self._link
+        client = self._client
         self._buffered_bytes += size_bytes
-        link.buffered_bytes += size_bytes
+        client.buffered_bytes += size_bytes
         if (
             size_bytes > 0
-            and link.buffered_bytes > link.limits.pending_bytes + link.max_message_bytes
+            and client.buffered_bytes > client.limits.pending_bytes + client.max_message_bytes
         ):
             raise InvalidArgument(
-                f"the connection's open transactions exceed {link.limits.pending_bytes:,} bytes"
+                f"the connection's open transactions exceed {client.limits.pending_bytes:,} bytes"
                 " (setting amqp.pending_bytes); commit more often"
             )
 
     def _checked(self, properties: Properties) -> Properties:
-        link, fields = self._link, properties.fields
+        client, fields = self._client, properties.fields
         if (user := fields.get(Property.USER_ID)) is not None:
-            known = link.principal.role or link.user
+            known = client.principal.role or client.user
             if user != known.encode():
                 raise InvalidArgument(
                     f"user_id property set to {quoted(user.decode(errors='replace'))} but"
@@ -141,56 +141,56 @@ class Publishing:
         return properties.changed({Property.REPLY_TO: self.reply_queue.encode()})
 
     async def _authorize(self, message: Message) -> None:
-        link, now_s = self._link, self._link.broker.clock.monotonic_s()
+        client, now_s = self._client, self._client.broker.clock.monotonic_s()
         if now_s >= self._permitted_until_s or len(self._permitted) >= MAX_PERMITTED:
             self._permitted, self._permitted_until_s = set(), now_s + PERMITTED_S
         names = (message.exchange,) if message.exchange else ("", *message.routing_keys)
         if names not in self._permitted:
-            await link.requests.check_publish(link.principal, link.namespace, message)
+            await client.requests.check_publish(client.principal, client.namespace, message)
             self._permitted.add(names)
 
     # --- storing
 
     async def _publish(self, message: Message, is_mandatory: bool) -> None:
-        link = self._link
-        if link.pending_bytes < link.limits.pending_bytes and link.requests.can_route(
-            link.namespace
+        client = self._client
+        if client.pending_bytes < client.limits.pending_bytes and client.requests.can_route(
+            client.namespace
         ):
-            queues = await link.requests.route(link.namespace, message)
+            queues = await client.requests.route(client.namespace, message)
         else:
             queues = await self._route_when_possible(message)
         self._published = number = self._published + 1
         if queues:
-            link.pending_bytes += (size_bytes := message.size_bytes)
+            client.pending_bytes += (size_bytes := message.size_bytes)
             on_done = partial(self._stored, number, size_bytes)
-            link.requests.store(link.namespace, queues, message, on_done)
+            client.requests.store(client.namespace, queues, message, on_done)
             return
         if is_mandatory and not self._is_closed:
             fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
-            link.send_message(self._number, message, Method.BASIC_RETURN, *fields)
+            client.send_message(self._number, message, Method.BASIC_RETURN, *fields)
         self._stored(number, 0, None)
 
     async def _route_when_possible(self, message: Message) -> list[Queue]:
-        link = self._link
+        client = self._client
 
         async def route() -> list[Queue]:
-            while link.pending_bytes >= link.limits.pending_bytes:
-                await link.changed.wait()
-            return await link.requests.route(link.namespace, message)
+            while client.pending_bytes >= client.limits.pending_bytes:
+                await client.changed.wait()
+            return await client.requests.route(client.namespace, message)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(BLOCKED_AFTER_S):
                 return await route()
-        if not link.supports("connection.blocked"):
+        if not client.supports("connection.blocked"):
             return await route()
-        link.send(0, Method.CONNECTION_BLOCKED, "queues or their coordinator are not available")
+        client.send(0, Method.CONNECTION_BLOCKED, "queues or their coordinator are not available")
         try:
             return await route()
         finally:
-            link.send(0, Method.CONNECTION_UNBLOCKED)
+            client.send(0, Method.CONNECTION_UNBLOCKED)
 
     def _stored(self, number: int, size_bytes: int, error: MagnetarError | None) -> None:
-        self._link.pending_bytes += OUTCOME_BYTES - size_bytes
+        self._client.pending_bytes += OUTCOME_BYTES - size_bytes
         self._outcomes[number] = error
         if not self._is_confirming:
             self._is_confirming = True
@@ -200,18 +200,18 @@ class Publishing:
         self._is_confirming, unanswered = False, self._confirmed
         while self._confirmed + 1 in self._outcomes:
             self._confirmed = number = self._confirmed + 1
-            self._link.pending_bytes -= OUTCOME_BYTES
+            self._client.pending_bytes -= OUTCOME_BYTES
             if (error := self._outcomes.pop(number)) is not None:
                 self._answer(unanswered, number - 1, Method.BASIC_ACK)
                 self._refused(unanswered := number, error)
         self._answer(unanswered, self._confirmed, Method.BASIC_ACK)
-        self._link.changed.wake()
+        self._client.changed.wake()
 
     def _answer(self, after: int, last: int, method: Method, *more: bool) -> None:
         if self._first_tag is not None and last >= max(after + 1, self._first_tag):
             tag, is_multiple = last + 1 - self._first_tag, last > after + 1
             if not self._is_closed:
-                self._link.send(self._number, method, tag, is_multiple, *more)
+                self._client.send(self._number, method, tag, is_multiple, *more)
 
     def _refused(self, number: int, error: MagnetarError) -> None:
         if self._first_tag is not None and number >= self._first_tag:
@@ -224,9 +224,9 @@ class Publishing:
     async def stored(self) -> None:
         """Wait until the messages so far are stored or refused."""
         if self._confirmed < self._published:
-            async with self._link.requests.in_time():
+            async with self._client.requests.in_time():
                 while self._confirmed < self._published:
-                    await self._link.changed.wait()
+                    await self._client.changed.wait()
 
     # --- transactions
 

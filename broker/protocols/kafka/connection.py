@@ -56,7 +56,7 @@ _log = logging.getLogger(__name__)
 _closings = LogThrottle()
 
 
-class Connection(asyncio.Protocol):
+class KafkaConnection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
     def __init__(self, context: HandlerContext, connections: set[OpenConnection]) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.protocols.handler import HandlerContext
-from broker.protocols.kafka.connection import Connection
+from broker.protocols.kafka.connection import KafkaConnection
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import KAFKA
 
@@ -16,4 +16,4 @@ class KafkaHandler(TcpHandler):
     protocol = KAFKA
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(Connection, context, self.connections)
+        return partial(KafkaConnection, context, self.connections)

@@ -48,7 +48,7 @@ _log = logging.getLogger(__name__)
 _closings = LogThrottle()
 
 
-class Connection(asyncio.Protocol):
+class MqttConnection(asyncio.Protocol):
     """`connections` has all that are open at this broker."""
 
     streams = 1

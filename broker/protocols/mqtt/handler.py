@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.protocols.handler import HandlerContext
-from broker.protocols.mqtt.connection import Connection
+from broker.protocols.mqtt.connection import MqttConnection
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import MQTT
 
@@ -16,4 +16,4 @@ class MqttHandler(TcpHandler):
     protocol = MQTT
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(Connection, context.broker, self.connections)
+        return partial(MqttConnection, context.broker, self.connections)

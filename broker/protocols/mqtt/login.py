@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from broker.access.reauthorization import Session
+from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, PRODUCE
 from broker.api.requests import NotPermitted, Principal
 from broker.features.mqtt.reasons import Reason, Refusal
@@ -41,7 +41,7 @@ async def log_in(
     credentials: ConnectionCredentials,
     login: Login,
     version: int,
-    connection: Session,
+    connection: RevocableSession,
 ) -> Accepted:
     """Complete the event of `login`. A client without an id is given one."""
     connect, will = login.event.connect, login.event.message

@@ -14,7 +14,7 @@ The sessions:
 
 - `handler`: opens the port.
 - `connection`: reads a client's commands, and passes each to its session.
-- `link`: what the sessions of a connection share: responses, tasks and flow control.
+- `client`: what the sessions of a connection share: responses, tasks and flow control.
 - `login`: authenticates a connection, and asks for new credentials before they expire.
 - `lookups`: finds partitions, owners and the topics of a namespace.
 - `producers`, `consumers`: the producers and consumers of a connection.

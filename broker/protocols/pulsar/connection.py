@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.consumers import Consumers, Seeks
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
-from broker.protocols.pulsar.link import NO_REQUEST, Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.producers import Producers
@@ -33,7 +33,7 @@ METADATA_BYTES: Final = 8 << 10
 _log = logging.getLogger(__name__)
 
 
-class Connection(asyncio.Protocol):
+class PulsarConnection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
     def __init__(
@@ -47,21 +47,21 @@ class Connection(asyncio.Protocol):
         self._is_connected = self._has_received = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.link = link = Link(self._context, transport)  # type: ignore[arg-type]
-        self._login = login = ConnectionLogin(link, certificate_of(transport))
-        self._schemas = Schemas(link, login)
-        self._producers = Producers(link, login)
-        self._consumers = Consumers(link, login, self._schemas, self._seeks)
-        link.on_drained = self._consumers.resume
-        self._connections.add(link)
-        if len(self._connections) > link.limits.max_connections:
-            link.abort(too_many_connections(PULSAR, link.limits.max_connections))
+        self.client = client = Client(self._context, transport)  # type: ignore[arg-type]
+        self._login = login = ConnectionLogin(client, certificate_of(transport))
+        self._schemas = Schemas(client, login)
+        self._producers = Producers(client, login)
+        self._consumers = Consumers(client, login, self._schemas, self._seeks)
+        client.on_drained = self._consumers.resume
+        self._connections.add(client)
+        if len(self._connections) > client.limits.max_connections:
+            client.abort(too_many_connections(PULSAR, client.limits.max_connections))
         else:
-            link.spawn(self._keep_alive())
+            client.spawn(self._keep_alive())
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._connections.discard(self.link)
-        self.link.closed()
+        self._connections.discard(self.client)
+        self.client.closed()
         self._producers.connection_lost()
         self._consumers.connection_lost()
 
@@ -79,19 +79,19 @@ class Connection(asyncio.Protocol):
                 else:
                     raise InvalidFrame(f"unexpected command {name}")
         except InvalidFrame as error:
-            self.link.abort(str(error))
+            self.client.abort(str(error))
         except Exception:
-            _log.exception("a command of Pulsar client %s failed", self.link.address)
-            self.link.abort()
+            _log.exception("a command of Pulsar client %s failed", self.client.address)
+            self.client.abort()
 
     # --- logging in
 
     def _connect(self, request: pb.Connect) -> None:
         self._commands = {"ping": self._pong, "pong": _ignore}
-        self.link.spawn(self._log_in(request))
+        self.client.spawn(self._log_in(request))
 
     async def _log_in(self, request: pb.Connect) -> None:
-        link = self.link
+        client = self.client
         try:
             if request.protocol_version < MIN_PROTOCOL_VERSION:
                 raise NotSupported(
@@ -99,20 +99,20 @@ class Connection(asyncio.Protocol):
                     " Pulsar 2.0 or later"
                 )
             await self._login.connect(request)
-            max_bytes = (await link.broker.resolver.of_cluster()).max_message_size_bytes
+            max_bytes = (await client.broker.resolver.of_cluster()).max_message_size_bytes
         except Exception as error:
             self._refuse(error)
             return
-        link.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
-        link.is_cpp_client = str(request.client_version).startswith(CPP_CLIENT)
-        link.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
+        client.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
+        client.is_cpp_client = str(request.client_version).startswith(CPP_CLIENT)
+        client.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
         self._reader.max_frame_bytes = max_bytes + MAX_COMMAND_BYTES
         self._commands, self._is_connected = self._all_commands(), True
-        link.send(
+        client.send(
             "connected",
             server_version=f"Magnetar {__version__}",
             protocol_version=min(request.protocol_version, PROTOCOL_VERSION),
-            max_message_bytes=link.max_message_bytes,
+            max_message_bytes=client.max_message_bytes,
             features={"partitions_without_creation": True},
         )
 
@@ -125,16 +125,16 @@ class Connection(asyncio.Protocol):
             self._refuse(error)
 
     def _refuse(self, error: Exception) -> None:
-        self.link.send("error", request_id=NO_REQUEST, **error_fields(error))
-        self.link.close()
+        self.client.send("error", request_id=NO_REQUEST, **error_fields(error))
+        self.client.close()
 
     def _all_commands(self) -> dict[str, Callable[[Any], Any]]:
-        link, producers, consumers = self.link, self._producers, self._consumers
-        lookups, transactions = Lookups(link, self._login), Transactions(link, self._login)
+        client, producers, consumers = self.client, self._producers, self._consumers
+        lookups, transactions = Lookups(client, self._login), Transactions(client, self._login)
         return {
             "ping": self._pong,
             "pong": _ignore,
-            "auth_response": lambda response: link.request(NO_REQUEST, self._refresh(response)),
+            "auth_response": lambda response: client.request(NO_REQUEST, self._refresh(response)),
             "get_partitions": lookups.get_partitions,
             "lookup": lookups.lookup,
             "get_topics": lookups.get_topics,
@@ -161,24 +161,24 @@ class Connection(asyncio.Protocol):
 
     def _unsupported(self, request: pb.Success) -> None:
         error = NotSupported("watches of topic lists are not supported")
-        self.link.send("error", request_id=request.request_id, **error_fields(error))
+        self.client.send("error", request_id=request.request_id, **error_fields(error))
 
     # --- keeping alive
 
     def _pong(self, _ping: pb.Empty) -> None:
-        self.link.send("pong")
+        self.client.send("pong")
 
     async def _keep_alive(self) -> None:
-        link = self.link
-        interval_s = link.limits.keep_alive_s
-        await link.broker.clock.sleep(interval_s)
+        client = self.client
+        interval_s = client.limits.keep_alive_s
+        await client.broker.clock.sleep(interval_s)
         while self._is_connected and self._has_received:
-            self._has_received = link.is_paused
-            link.send("ping")
-            await link.broker.clock.sleep(interval_s)
-            self._has_received |= link.is_paused
+            self._has_received = client.is_paused
+            client.send("ping")
+            await client.broker.clock.sleep(interval_s)
+            self._has_received |= client.is_paused
         problem = "answered a ping" if self._is_connected else "logged in"
-        link.abort(f"it has not {problem} for {interval_s:g} s (setting pulsar.keep_alive_s)")
+        client.abort(f"it has not {problem} for {interval_s:g} s (setting pulsar.keep_alive_s)")
 
 
 def _ignore(_body: object) -> None:

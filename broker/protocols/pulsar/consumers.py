@@ -21,10 +21,10 @@ from broker.api.requests import (
     SubscriptionKind,
 )
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import NO_REQUEST, Client, Work
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
 from broker.protocols.pulsar.frames import encode, text
-from broker.protocols.pulsar.link import NO_REQUEST, Link, Work
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import (
     acknowledged_position,
@@ -75,8 +75,10 @@ _log = logging.getLogger(__name__)
 
 
 class Consumers:
-    def __init__(self, link: Link, login: ConnectionLogin, schemas: Schemas, seeks: Seeks) -> None:
-        self.link = link
+    def __init__(
+        self, client: Client, login: ConnectionLogin, schemas: Schemas, seeks: Seeks
+    ) -> None:
+        self.client = client
         self.login = login
         self.schemas = schemas
         self.seeks = seeks
@@ -86,12 +88,12 @@ class Consumers:
         if (before := self._all.get(request.consumer_id)) is not None:
             before.discard()  # the client has given up waiting for it
         consumer = self._all[request.consumer_id] = Consumer(self, request)
-        self.link.streams += 1
+        self.client.streams += 1
         consumer.start()
 
     def remove(self, consumer: Consumer) -> None:
         del self._all[consumer.id]
-        self.link.streams -= 1
+        self.client.streams -= 1
         self.login.forget(consumer)
 
     def connection_lost(self) -> None:
@@ -112,7 +114,7 @@ class Consumers:
     def acknowledge(self, request: pb.Ack) -> None:
         def respond(error: Exception | None) -> None:
             if request.HasField("request_id"):
-                self.link.send(
+                self.client.send(
                     "ack_result",
                     consumer_id=request.consumer_id,
                     request_id=request.request_id,
@@ -160,7 +162,7 @@ class Consumers:
 
     def close(self, request: pb.StreamRequest) -> None:
         if (consumer := self._all.get(request.stream_id)) is None:
-            self.link.send("success", request_id=request.request_id)
+            self.client.send("success", request_id=request.request_id)
         else:
             consumer.close(request.request_id)
 
@@ -169,9 +171,9 @@ class Consumers:
     ) -> None:
         consumer = self._all.get(consumer_id)
         if consumer is None or consumer.session is None:
-            self.link.send("error", request_id=request_id, **error_fields(_not_found()))
+            self.client.send("error", request_id=request_id, **error_fields(_not_found()))
         else:
-            self.link.request(request_id, work(consumer, consumer.session))
+            self.client.request(request_id, work(consumer, consumer.session))
 
 
 class Consumer:
@@ -181,7 +183,7 @@ class Consumer:
         self.id = request.consumer_id
         self.session: ConsumerSession | None = None
         self._consumers = consumers
-        self._link = consumers.link
+        self._client = consumers.client
         self._request = request
         self._is_shared = request.type in (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
         self._epoch = request.consumer_epoch if request.HasField("consumer_epoch") else None
@@ -191,7 +193,7 @@ class Consumer:
         Its batch indexes are then not those of the log.
         """
         self._cuts_erased = (
-            (self._link.is_cpp_client or self._link.is_go_client)
+            (self._client.is_cpp_client or self._client.is_go_client)
             and request.durable
             and not (self._is_shared or request.read_compacted)
         )
@@ -210,19 +212,19 @@ class Consumer:
     # --- opening
 
     def start(self) -> None:
-        self._opening = self._link.request(self._request.request_id, self._open())
+        self._opening = self._client.request(self._request.request_id, self._open())
 
     async def _open(self) -> None:
-        link, consumers = self._link, self._consumers
+        client, consumers = self._client, self._consumers
         try:
-            link.check_stream_limit()
+            client.check_stream_limit()
             opening = self._open_request()
-            self.session = await link.broker.open_consumer(
+            self.session = await client.broker.open_consumer(
                 consumers.login.principal_for(self),
                 opening,
                 self._deliver,
                 self._on_ended,
-                link.unsent_bytes,
+                client.unsent_bytes,
                 self._on_event,
             )
             await consumers.schemas.consumer_opened(opening.topic, opening.schema)
@@ -234,7 +236,7 @@ class Consumer:
             raise
         self._opening = None
         self._erased.sought_ordinal = consumers.seeks.pop(self._seek_key, -1)
-        link.send("success", request_id=self._request.request_id)
+        client.send("success", request_id=self._request.request_id)
         for event in self._early:
             self._on_event(event)
 
@@ -246,7 +248,7 @@ class Consumer:
         self._seek_key = (self._consumers.login.principal.role, name.full, subscription)
         start, time_ms = None, 0
         if request.start_ago_s:
-            time_ms = max(self._link.broker.clock.wall_ms() - request.start_ago_s * 1000, 1)
+            time_ms = max(self._client.broker.clock.wall_ms() - request.start_ago_s * 1000, 1)
         elif request.HasField("start") and not request.durable:
             start = start_position(request.start)
         return OpenConsumer(
@@ -273,7 +275,7 @@ class Consumer:
     # --- delivering
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
-        link, session = self._link, self.session
+        client, session = self._client, self.session
         if session is None or self._close_request is not None:
             return
         for delivery in deliveries:
@@ -289,7 +291,7 @@ class Consumer:
             elif self._is_shared:
                 self._chunks.add(delivery, session.held)
             for entry_id, batch, _, pending in batches:
-                link.write(
+                client.write(
                     encode(
                         "deliver",
                         len(batch),
@@ -302,14 +304,14 @@ class Consumer:
                         consumer_epoch=self._epoch,
                     )
                 )
-                link.write(batch)
+                client.write(batch)
 
     def _batches_of(self, delivery: Delivery, is_renumbered: bool) -> list[Outbound]:
         try:
             if delivery.picked and not is_renumbered:
-                return [with_gaps(delivery, self._link.max_message_bytes)]
+                return [with_gaps(delivery, self._client.max_message_bytes)]
             return batches_of(
-                delivery, may_split=self._is_shared, max_bytes=self._link.max_message_bytes
+                delivery, may_split=self._is_shared, max_bytes=self._client.max_message_bytes
             )
         except (InvalidFrame, NotSupported) as error:
             return [self._unreadable(delivery, error)]
@@ -332,9 +334,9 @@ class Consumer:
             return
         elif event in (ConsumerEvent.BECAME_ACTIVE, ConsumerEvent.STANDS_BY):
             is_active = event is ConsumerEvent.BECAME_ACTIVE
-            self._link.send("active_changed", consumer_id=self.id, is_active=is_active)
-        elif event is ConsumerEvent.END_OF_TOPIC and not self._link.is_go_client:
-            self._link.send("end_of_topic", consumer_id=self.id)
+            self._client.send("active_changed", consumer_id=self.id, is_active=is_active)
+        elif event is ConsumerEvent.END_OF_TOPIC and not self._client.is_go_client:
+            self._client.send("end_of_topic", consumer_id=self.id)
         elif isinstance(event, Repositioned):
             # A client drops its queue only when it reconnects. The seek is still using the session.
             self._remember_position(self.session)
@@ -400,7 +402,7 @@ class Consumer:
             self._finish_if_done()
 
         self._pending_acknowledgements += 1
-        self._link.request(request.request_id, work())
+        self._client.request(request.request_id, work())
 
     async def _make_pending(self, session: ConsumerSession, request: pb.Ack) -> None:
         if self._is_renumbered or not self._request.durable:
@@ -417,7 +419,7 @@ class Consumer:
         positions = [*map(self._erased.without_erased, positions)]
         last = positions[-1] if is_cumulative and positions else None
         try:
-            await self._link.broker.transactions.acknowledge(
+            await self._client.broker.transactions.acknowledge(
                 self._consumers.login.principal,
                 transaction_id_of(request),
                 session.topic,
@@ -452,13 +454,13 @@ class Consumer:
             await session.seek(None, InitialPosition.EARLIEST, request.time_ms)
         else:
             raise InvalidArgument("a seek needs a message id or a time")
-        self._link.send("success", request_id=request.request_id)
+        self._client.send("success", request_id=request.request_id)
 
     async def unsubscribe(self, session: ConsumerSession, request: pb.Unsubscribe) -> None:
         if request.force:
             self.discard()
             topic, name = session.topic, session.subscription_name
-            async with self._link.context.administration.request(
+            async with self._client.context.administration.request(
                 self._consumers.login.principal,
                 "subscriptions.delete",
                 Resource.of(TopicName.parse(topic), name),
@@ -468,7 +470,7 @@ class Consumer:
         else:
             await session.unsubscribe()
             self.discard()
-        self._link.send("success", request_id=request.request_id)
+        self._client.send("success", request_id=request.request_id)
 
     async def send_last_id(self, session: ConsumerSession, request: pb.StreamRequest) -> None:
         entry, through = await session.last_entry(), await session.acknowledged_through()
@@ -481,7 +483,7 @@ class Consumer:
             if entry.removed and not self._is_renumbered:
                 index = entry.present.bit_length() - 1
             last = id_fields(entry.ledger_id, entry.entry_id, batch_index=index)
-        self._link.send(
+        self._client.send(
             "last_id",
             request_id=request.request_id,
             last={**last, "partition": self._partition},
@@ -489,13 +491,13 @@ class Consumer:
         )
 
     async def send_stats(self, session: ConsumerSession, request: pb.GetConsumerStats) -> None:
-        self._link.send(
+        self._client.send(
             "consumer_stats",
             request_id=request.request_id,
             consumer_name=session.name,
             permits=max(session.permits, 0),
             unacknowledged=session.unacknowledged,
-            address=str(self._link.address),
+            address=str(self._client.address),
             type=TYPES[SubscriptionKind(self._request.type)],
             backlog=session.backlog_messages,
         )
@@ -518,15 +520,15 @@ class Consumer:
             self.session.redeliver_all(counted=False)  # this client will not reconnect
         self.discard(close_soon=close_soon)
         if self._close_request is None:
-            self._link.send("close_consumer", stream_id=self.id, request_id=NO_REQUEST)
+            self._client.send("close_consumer", stream_id=self.id, request_id=NO_REQUEST)
         else:
-            self._link.send("success", request_id=self._close_request)
+            self._client.send("success", request_id=self._close_request)
 
     def _on_ended(self, error: MagnetarError) -> None:
         if self._opening is None:
             self._finish()
         if isinstance(error, CredentialsEnded):
-            self._link.close()
+            self._client.close()
 
     def discard(self, *, close_soon: bool = False) -> None:
         """Forget the consumer without telling its client.

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.protocols.handler import HandlerContext
-from broker.protocols.pulsar.connection import Connection
+from broker.protocols.pulsar.connection import PulsarConnection
 from broker.protocols.pulsar.consumers import Seeks
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import PULSAR
@@ -17,4 +17,4 @@ class PulsarHandler(TcpHandler):
     protocol = PULSAR
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(Connection, context, Seeks(), self.connections)
+        return partial(PulsarConnection, context, Seeks(), self.connections)

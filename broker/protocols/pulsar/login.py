@@ -7,8 +7,8 @@ from typing import Final
 
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
-from broker.protocols.pulsar.link import Link
 from magnetar.errors import NotSupported
 from metadata.brokers import PULSAR
 
@@ -19,9 +19,9 @@ MIN_REFRESH_S: Final = 0.25
 
 
 class ConnectionLogin(ConnectionCredentials):
-    def __init__(self, link: Link, certificate: bytes) -> None:
-        super().__init__(link.broker, PULSAR, link.address, certificate)
-        self._link = link
+    def __init__(self, client: Client, certificate: bytes) -> None:
+        super().__init__(client.broker, PULSAR, client.address, certificate)
+        self._client = client
         self._method = ""
 
     async def connect(self, request: pb.Connect) -> None:
@@ -33,7 +33,7 @@ class ConnectionLogin(ConnectionCredentials):
         self._method = text(request.auth_method)
         await self.log_in(self._header(request.auth_data))
         if request.features.auth_refresh and self.principal.ends_ms is not None:
-            self._link.spawn(self._challenge())
+            self._client.spawn(self._challenge())
 
     async def refresh(self, response: pb.AuthExchange) -> None:
         """Replace the credentials. Raises Unauthorized unless they give the same roles."""
@@ -46,10 +46,10 @@ class ConnectionLogin(ConnectionCredentials):
 
     async def _challenge(self) -> None:
         """Ask ever more often, since a client may answer with its old credentials until late."""
-        clock = self._link.broker.clock
+        clock = self._client.broker.clock
         while self.principal.ends_ms is not None:
             left_s = (self.principal.ends_ms - clock.wall_ms()) / 1000
             if left_s <= 0:
                 return
             await clock.sleep(max(left_s - REFRESH_AHEAD_S, left_s / 2, MIN_REFRESH_S))
-            self._link.send("auth_challenge", auth={"method": self._method, "data": REFRESH})
+            self._client.send("auth_challenge", auth={"method": self._method, "data": REFRESH})

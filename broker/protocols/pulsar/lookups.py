@@ -7,8 +7,8 @@ from contextlib import suppress
 from broker.access.rules import Resource
 from broker.features.transactions.api import PULSAR_ASSIGNMENT, PULSAR_COORDINATORS
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
-from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.service.administration.listing import split_namespace
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, TopicNotFound
@@ -21,14 +21,14 @@ PERSISTENT_TOPICS, NON_PERSISTENT_TOPICS = 0, 1
 
 
 class Lookups:
-    def __init__(self, link: Link, login: ConnectionLogin) -> None:
-        self._link = link
+    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+        self._client = client
         self._login = login
-        self._broker = link.broker
+        self._broker = client.broker
 
     def get_partitions(self, request: pb.GetPartitions) -> None:
         work = self._get_partitions(request)
-        self._link.request(request.request_id, work, "partitions", outcome=PARTITIONS_FAILED)
+        self._client.request(request.request_id, work, "partitions", outcome=PARTITIONS_FAILED)
 
     async def _get_partitions(self, request: pb.GetPartitions) -> None:
         topic, partitions = text(request.topic), PULSAR_COORDINATORS
@@ -37,7 +37,7 @@ class Lookups:
                 self._login.principal, topic, must_exist=not request.may_create, load=False
             )
             partitions = found.partitions
-        self._link.send(
+        self._client.send(
             "partitions",
             request_id=request.request_id,
             outcome=PARTITIONS_FOUND,
@@ -46,7 +46,7 @@ class Lookups:
 
     def lookup(self, request: pb.Lookup) -> None:
         work = self._lookup(request)
-        self._link.request(request.request_id, work, "lookup_result", outcome=OWNER_FAILED)
+        self._client.request(request.request_id, work, "lookup_result", outcome=OWNER_FAILED)
 
     async def _lookup(self, request: pb.Lookup) -> None:
         listener = text(request.listener).lower()
@@ -69,7 +69,7 @@ class Lookups:
                 f"the owner of {topic}, {address}, does not serve Pulsar's"
                 f" clients; start all brokers with --pulsar-{'listener' if listener else 'port'}"
             )
-        self._link.send(
+        self._client.send(
             "lookup_result",
             request_id=request.request_id,
             outcome=OWNER_FOUND,
@@ -79,7 +79,7 @@ class Lookups:
         )
 
     def get_topics(self, request: pb.GetTopics) -> None:
-        self._link.request(request.request_id, self._get_topics(request))
+        self._client.request(request.request_id, self._get_topics(request))
 
     async def _get_topics(self, request: pb.GetTopics) -> None:
         namespace, found = text(request.namespace), dict[str, int]()
@@ -93,11 +93,11 @@ class Lookups:
             for name, partitions in sorted(found.items())
             for number in range(partitions or 1)
         ]
-        self._link.send("topics", request_id=request.request_id, topics=names)
+        self._client.send("topics", request_id=request.request_id, topics=names)
 
     async def _non_persistent_topics(self, namespace: str) -> list[str]:
         resource = Resource(*split_namespace(namespace))
-        async with self._link.context.administration.request(
+        async with self._client.context.administration.request(
             self._login.principal, "topics.list", resource, audit=None
         ) as api:
             pages = [await api.topics.topics.list(namespace)]

@@ -15,10 +15,10 @@ from typing import Final
 from broker.access.rules import Resource
 from broker.api.requests import Access, AccessMode, ChecksumMismatch, CredentialsEnded, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.errors import Code, error_fields
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.inbound import check_batch
-from broker.protocols.pulsar.link import NO_REQUEST, Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
@@ -58,8 +58,8 @@ _refusals = LogThrottle()
 
 
 class Producers:
-    def __init__(self, link: Link, login: ConnectionLogin) -> None:
-        self.link = link
+    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+        self.client = client
         self.login = login
         self._all: dict[int, Producer] = {}
         self._waiting_bytes = 0
@@ -68,14 +68,14 @@ class Producers:
 
     def open(self, request: pb.OpenProducer) -> None:
         if (message := self._open_errors.pop(request.producer_id, None)) is not None:
-            self.link.send(
+            self.client.send(
                 "error", request_id=request.request_id, code=Code.QUOTA_EXCEEDED, message=message
             )
             return
         if (before := self._all.get(request.producer_id)) is not None:
             before.discard()  # the client has given up waiting for it
         producer = self._all[request.producer_id] = Producer(self, request.producer_id)
-        self.link.streams += 1
+        self.client.streams += 1
         producer.start(request)
 
     def send(self, request: pb.Send, batch: memoryview) -> None:
@@ -85,7 +85,7 @@ class Producers:
 
     def close(self, request: pb.StreamRequest) -> None:
         if (producer := self._all.get(request.stream_id)) is None:
-            self.link.send("success", request_id=request.request_id)
+            self.client.send("success", request_id=request.request_id)
         else:
             producer.close(request.request_id)
 
@@ -95,29 +95,29 @@ class Producers:
 
     def remove(self, producer: Producer) -> None:
         del self._all[producer.id]
-        self.link.streams -= 1
+        self.client.streams -= 1
         self.login.forget(producer)
 
     def fail_pending(self, producer: Producer, message: str) -> None:
         """Make the client fail all unconfirmed messages of a producer when it opens that again."""
-        if len(self._open_errors) < self.link.limits.max_streams:
+        if len(self._open_errors) < self.client.limits.max_streams:
             self._open_errors[producer.id] = message
 
     def count_waiting(self, size_bytes: int) -> None:
         """Count batches that wait for congested topics, and stop reading if they are too many."""
         self._waiting_bytes += size_bytes
-        is_full = self._waiting_bytes > self.link.limits.pending_bytes
-        self.link.set_paused("producers", is_full)
+        is_full = self._waiting_bytes > self.client.limits.pending_bytes
+        self.client.set_paused("producers", is_full)
         if is_full and self._pause is None:
-            self._pause = self.link.spawn(self._limit_pause())
+            self._pause = self.client.spawn(self._limit_pause())
         elif not is_full and self._pause is not None:
             self._pause.cancel()
             self._pause = None
 
     async def _limit_pause(self) -> None:
         """Close the waiting producers, because a backlog quota may wait for this very client."""
-        await self.link.broker.clock.sleep(MAX_PAUSE_S)
-        if self.link.streams > len(self._all):
+        await self.client.broker.clock.sleep(MAX_PAUSE_S)
+        if self.client.streams > len(self._all):
             for producer in [*self._all.values()]:
                 producer.drop_waiting()
 
@@ -128,7 +128,7 @@ class Producer:
     def __init__(self, producers: Producers, producer_id: int) -> None:
         self.id = producer_id
         self._producers = producers
-        self._link = producers.link
+        self._client = producers.client
         self._session: ProducerSession | None = None
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
@@ -141,7 +141,7 @@ class Producer:
     # --- opening
 
     def start(self, request: pb.OpenProducer) -> None:
-        self._task = self._link.request(request.request_id, self._open(request))
+        self._task = self._client.request(request.request_id, self._open(request))
 
     async def _open(self, request: pb.OpenProducer) -> None:
         try:
@@ -154,7 +154,7 @@ class Producer:
             raise
         self._task, self._ids = None, UnorderedIds(session.last_sequence_id)
         self._is_open = True
-        self._link.send(
+        self._client.send(
             "producer_opened",
             request_id=request.request_id,
             producer_name=session.producer_name,
@@ -164,8 +164,8 @@ class Producer:
         )
 
     async def _open_session(self, request: pb.OpenProducer) -> ProducerSession:
-        link, broker, topic = self._link, self._link.broker, text(request.topic)
-        link.check_stream_limit()
+        client, broker, topic = self._client, self._client.broker, text(request.topic)
+        client.check_stream_limit()
         if request.access_mode not in [*AccessMode]:
             raise NotSupported(f"unknown access mode {request.access_mode}")
         if broker.format_level() < EXTENDED_ENTRIES:
@@ -179,8 +179,8 @@ class Producer:
 
         def waiting() -> None:
             assert self._task is not None
-            link.exempt_from_limit(self._task)
-            link.send(
+            client.exempt_from_limit(self._task)
+            client.send(
                 "producer_opened", request_id=request.request_id, producer_name=name, ready=False
             )
 
@@ -213,7 +213,7 @@ class Producer:
         """Create the subscription that keeps a client's dead letters."""
         name, principal = TopicName.parse(topic), self._producers.login.principal
         audit = AuditEntry(f"create subscription {subscription!r} of {name.full}")
-        async with self._link.context.administration.request(
+        async with self._client.context.administration.request(
             principal, "subscriptions.create", Resource.of(name, subscription), audit=audit
         ) as api:
             with suppress(ResourceExists):
@@ -238,7 +238,7 @@ class Producer:
         self._waiting.append((request, memoryview(bytes(batch))))
         self._producers.count_waiting(len(batch) + SEND_OVERHEAD_BYTES)
         if self._task is None:
-            self._task = self._link.spawn(self._publish_waiting(session))
+            self._task = self._client.spawn(self._publish_waiting(session))
 
     async def _publish_waiting(self, session: ProducerSession) -> None:
         with suppress(AlreadyClosed):
@@ -260,7 +260,7 @@ class Producer:
     async def _compare(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
         """Restart the deduplication if this batch has a stored id but is another batch (P1)."""
         try:
-            checked = check_batch(batch, self._link.broker.clock.wall_ms())
+            checked = check_batch(batch, self._client.broker.clock.wall_ms())
             sent = content_of(checked.encode(session.producer_name, None))
         except (InvalidArgument, NotSupported):
             return  # `_publish` refuses it
@@ -285,7 +285,7 @@ class Producer:
         if session.barred:
             return
         try:
-            checked = check_batch(batch, self._link.broker.clock.wall_ms())
+            checked = check_batch(batch, self._client.broker.clock.wall_ms())
             self._has_chunks |= checked.metadata.chunks > 1
             # Go's client names the transaction only in the command.
             transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
@@ -318,7 +318,7 @@ class Producer:
                 self._refused = request, receipt.error
                 self._finish()
                 return
-            self._link.send(
+            self._client.send(
                 "send_receipt",
                 producer_id=self.id,
                 sequence_id=request.sequence_id,
@@ -354,9 +354,9 @@ class Producer:
         if self._refused is not None:
             self._report(*self._refused)
         if self._close_request is None:
-            self._link.send("close_producer", stream_id=self.id, request_id=NO_REQUEST)
+            self._client.send("close_producer", stream_id=self.id, request_id=NO_REQUEST)
         else:
-            self._link.send("success", request_id=self._close_request)
+            self._client.send("success", request_id=self._close_request)
 
     def _report(self, request: pb.Send, error: MagnetarError) -> None:
         if isinstance(error, BacklogQuotaExceeded | TopicTerminated):
@@ -364,22 +364,22 @@ class Producer:
         fields = error_fields(error)
         if isinstance(error, TransactionAborted):
             fields["code"] = Code.NOT_ALLOWED  # after other codes, clients send the batch again
-        must_give_up = fields["code"] == Code.NOT_ALLOWED and self._link.is_cpp_client
+        must_give_up = fields["code"] == Code.NOT_ALLOWED and self._client.is_cpp_client
         if isinstance(error, ChecksumMismatch) or must_give_up:
             fields["code"] = Code.CHECKSUM
         if must_give_up and self._has_chunks:
             # After giving up one chunk, it would report the receipt of the last as a success.
             self._producers.fail_pending(self, fields["message"])
-        elif not self._link.is_go_client:
+        elif not self._client.is_go_client:
             sequence_id = request.sequence_id
-            if not self._link.is_cpp_client:  # Java's client knows a batch by its highest id
+            if not self._client.is_cpp_client:  # Java's client knows a batch by its highest id
                 sequence_id = max(sequence_id, request.highest_sequence_id)
-            self._link.send("send_error", producer_id=self.id, sequence_id=sequence_id, **fields)
+            self._client.send("send_error", producer_id=self.id, sequence_id=sequence_id, **fields)
         elif request.transaction_low and fields["code"] == Code.NOT_ALLOWED:
             self._producers.fail_pending(self, fields["message"])  # or it resends until its timeout
-        if _refusals.should_log(self._link.address.host):  # some clients report only a timeout
+        if _refusals.should_log(self._client.address.host):  # some clients report only a timeout
             _log.warning(
-                "refused a batch of Pulsar client %s: %s", self._link.address, fields["message"]
+                "refused a batch of Pulsar client %s: %s", self._client.address, fields["message"]
             )
 
     def _on_ended(self, error: MagnetarError) -> None:
@@ -387,7 +387,7 @@ class Producer:
             self._refused = None
             self._finish()
         if isinstance(error, CredentialsEnded):
-            self._link.close()
+            self._client.close()
 
     def discard(self, *, permanently: bool = False) -> None:
         """Forget the producer without telling its client."""

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from broker.access.rules import PRODUCE, Resource
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
-from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.schemas.definitions import PARTS, PRIMITIVE_TYPES
 from magnetar.errors import InvalidArgument, NotSupported
@@ -90,13 +90,13 @@ def _schema_fields(schema: SchemaInfo, topic: str) -> dict[str, Any]:
 
 
 class Schemas:
-    def __init__(self, link: Link, login: ConnectionLogin) -> None:
-        self._link = link
+    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+        self._client = client
         self._login = login
 
     async def consumer_opened(self, topic: str, schema: SchemaInfo | None) -> None:
         """Give a topic without a schema that of its consumer, if that client may also produce."""
-        broker, principal, name = self._link.broker, self._login.principal, TopicName.parse(topic)
+        broker, principal, name = self._client.broker, self._login.principal, TopicName.parse(topic)
         if (
             schema is not None
             and broker.schemas.is_on
@@ -107,24 +107,24 @@ class Schemas:
             await broker.register_schema(principal, topic, schema)
 
     def get(self, request: pb.GetSchema) -> None:
-        self._link.request(request.request_id, self._get(request), "schema_result")
+        self._client.request(request.request_id, self._get(request), "schema_result")
 
     async def _get(self, request: pb.GetSchema) -> None:
         topic, given = text(request.topic), request.schema_version
         if request.HasField("schema_version") and not given:
             # The Go client writes an empty version for its bytes schema, and asks for it.
             bytes_schema = {"name": "", "type": 0, "data": b""}
-            self._link.send("schema_result", request_id=request.request_id, schema=bytes_schema)
+            self._client.send("schema_result", request_id=request.request_id, schema=bytes_schema)
             return
         if len(given) not in (0, VERSION_BYTES):
             raise InvalidArgument(
                 f"invalid schema version: expected {VERSION_BYTES} bytes, got {len(given)}"
             )
         version = int.from_bytes(given, "big", signed=True) if given else -1
-        found = await self._link.broker.get_schema(
+        found = await self._client.broker.get_schema(
             self._login.principal, topic, None if version == -1 else version
         )
-        self._link.send(
+        self._client.send(
             "schema_result",
             request_id=request.request_id,
             schema=_schema_fields(found.schema, topic),
@@ -132,13 +132,13 @@ class Schemas:
         )
 
     def register(self, request: pb.RegisterSchema) -> None:
-        self._link.request(request.request_id, self._register(request), "schema_registered")
+        self._client.request(request.request_id, self._register(request), "schema_registered")
 
     async def _register(self, request: pb.RegisterSchema) -> None:
-        version = await self._link.broker.register_schema(
+        version = await self._client.broker.register_schema(
             self._login.principal, text(request.topic), schema_of(request.schema)
         )
-        self._link.send(
+        self._client.send(
             "schema_registered",
             request_id=request.request_id,
             schema_version=version_bytes(version),

@@ -18,13 +18,13 @@ from broker.features.transactions.api import (
     Use,
 )
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.errors import (
     CoordinatorUnavailable,
     WrongTransactionStatus,
     error_fields,
 )
 from broker.protocols.pulsar.frames import text
-from broker.protocols.pulsar.link import Link
 from broker.protocols.pulsar.login import ConnectionLogin
 from magnetar.errors import InvalidArgument, MetadataError, NotSupported, TransactionNotFound
 from magnetar.wire.errors import RETRYABLE
@@ -51,10 +51,10 @@ def transaction_id_of(message: _WithTransaction) -> int:
 
 
 class Transactions:
-    def __init__(self, link: Link, login: ConnectionLogin) -> None:
-        self._link = link
+    def __init__(self, client: Client, login: ConnectionLogin) -> None:
+        self._client = client
         self._login = login
-        self._requests = link.broker.transactions
+        self._requests = client.broker.transactions
         self._confirmed: dict[int, None] = {}
         """The latest transactions whose end this connection has confirmed.
 
@@ -66,9 +66,9 @@ class Transactions:
         try:
             _check_coordinator(request.coordinator)
         except InvalidArgument as error:
-            self._link.send("error", request_id=request.request_id, **error_fields(error))
+            self._client.send("error", request_id=request.request_id, **error_fields(error))
         else:
-            self._link.send("coordinator_connected", request_id=request.request_id)
+            self._client.send("coordinator_connected", request_id=request.request_id)
 
     def begin(self, request: pb.NewTransaction) -> None:
         async def work() -> int:
@@ -121,12 +121,12 @@ class Transactions:
                 low = await work()
             except (*RETRYABLE, MetadataError, NotServing) as error:
                 raise CoordinatorUnavailable(str(error)) from None
-            self._link.send(
+            self._client.send(
                 response, request_id=request_id, transaction_low=low, transaction_high=high
             )
 
         # Java's client finds the request by the high half.
-        self._link.request(request_id, run(), response, transaction_low=0, transaction_high=high)
+        self._client.request(request_id, run(), response, transaction_low=0, transaction_high=high)
 
 
 def _handle(request: _WithTransaction) -> TransactionHandle:

@@ -25,7 +25,7 @@ class ReplicationStream:
 
         No write is in progress when this method exits, so the caller can send a final frame.
         """
-        link = _Link(frames, self._context)
+        link = _InboundLink(frames, self._context)
         try:
             await self._broker.replicate(self._principal, opening, link)
         finally:
@@ -33,7 +33,7 @@ class ReplicationStream:
                 await asyncio.gather(link.writing, return_exceptions=True)
 
 
-class _Link:
+class _InboundLink:
     def __init__(self, frames: AsyncIterator[bytes], context: Context) -> None:
         self._frames = frames
         self._context = context

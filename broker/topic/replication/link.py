@@ -10,7 +10,7 @@ from magnetar.wire import broker_pb2 as pb
 from metadata.layouts import Layout
 
 
-class Link(Protocol):
+class ReplicationLink(Protocol):
     """One end of a replication stream between two clusters, which carries frames in order.
 
     Both methods raise ConnectionFailed once the stream has ended.
@@ -21,7 +21,7 @@ class Link(Protocol):
     async def write(self, frame: bytes) -> None: ...
 
 
-class OutboundLink(Link, Protocol):
+class OutboundLink(ReplicationLink, Protocol):
     def close(self) -> None: ...
 
 

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.publishing.delayed_intake import delivery_times
 from broker.topic.replication.holdings import describe
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
@@ -91,7 +91,7 @@ class Receiver:
         self._changed = Waiters()
         self.links: dict[str, _Inbound] = {}
 
-    async def serve(self, sender: str, link: Link) -> None:
+    async def serve(self, sender: str, link: ReplicationLink) -> None:
         """Receive frames until the link fails, the peer opens another link, or the topic closes.
 
         This never returns normally. It raises the error that ended the link.
@@ -164,7 +164,11 @@ class Receiver:
         )
 
     async def _read(
-        self, sender: str, inbound: _Inbound, link: Link, received: asyncio.Queue[_ReceivedFrame]
+        self,
+        sender: str,
+        inbound: _Inbound,
+        link: ReplicationLink,
+        received: asyncio.Queue[_ReceivedFrame],
     ) -> None:
         schemas = ReceivedSchemas(self._replica)
         while True:
@@ -297,7 +301,9 @@ class Receiver:
     def _has_stored(self, entries: int, records: int) -> bool:
         return self._stored_entries >= entries and self._stored_records >= records
 
-    async def _confirm(self, link: Link, received: asyncio.Queue[_ReceivedFrame]) -> None:
+    async def _confirm(
+        self, link: ReplicationLink, received: asyncio.Queue[_ReceivedFrame]
+    ) -> None:
         confirmed = 0
         while True:
             frame, entries, records = await received.get()

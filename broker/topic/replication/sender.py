@@ -12,7 +12,7 @@ from broker.topic.log.log_reader import LogReader
 from broker.topic.rates.rate import Limit, Rate
 from broker.topic.replication.cursor_changes import CursorChanges, OnConfirmed
 from broker.topic.replication.layout_order import LayoutOrder
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.routes import Route
 from broker.topic.replication.schema_versions import SentSchemas
@@ -138,7 +138,7 @@ class Sender:
         self._changes_due = True
         self.wake()
 
-    async def run(self, link: Link) -> None:
+    async def run(self, link: ReplicationLink) -> None:
         """Send until the link ends, and raise the error that ended it."""
         self._changes.reset()
         self._selection.take_sent()
@@ -148,7 +148,7 @@ class Sender:
             self._reader.close()
             self._order.close()
 
-    async def _listen(self, link: Link) -> None:
+    async def _listen(self, link: ReplicationLink) -> None:
         confirmed = 0
         while True:
             try:
@@ -195,7 +195,7 @@ class Sender:
                 if replica.end != claim.end:
                     break
 
-    async def _send(self, link: Link) -> None:
+    async def _send(self, link: ReplicationLink) -> None:
         while True:
             self._work.clear()
             if self._has_capacity() and await self._send_frame(link):
@@ -216,7 +216,7 @@ class Sender:
     def _has_sent(self, end: Progress) -> bool:
         return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
 
-    async def _send_frame(self, link: Link) -> bool:
+    async def _send_frame(self, link: ReplicationLink) -> bool:
         """Build and send the next frame. Return False if there was nothing to do."""
         if self._rate.limit != (limit := rate_limit(self._replica)):
             self._rate = Rate(limit, self._clock.monotonic_s())

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
 from broker.topic.replication.receiver import Receiver
 from broker.topic.replication.replica import Replica
@@ -175,7 +175,7 @@ class TopicReplication:
             missed=(*before.missed, missed) if missed[0] < missed[1] else before.missed,
         )
 
-    async def receive(self, opening: pb.OpenReplication, link: Link) -> None:
+    async def receive(self, opening: pb.OpenReplication, link: ReplicationLink) -> None:
         """Serve a peer's link or comparison. Raises the error that ends it, as any link does."""
         await self._track()
         self._follow_routes()

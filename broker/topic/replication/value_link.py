@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Coroutine, Mapping
 
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.value_table import ValueTable
 from broker.topic.state.replication_state import Copied
@@ -17,7 +17,7 @@ from magnetar.errors import MagnetarError, OperationTimeout
 class ValueLink:
     """A stream whose ends take turns. The end that is working sends empty frames meanwhile."""
 
-    def __init__(self, link: Link, replica: Replica) -> None:
+    def __init__(self, link: ReplicationLink, replica: Replica) -> None:
         self._link = link
         self._replica = replica
         self._is_reading = False

@@ -9,7 +9,7 @@ from typing import Final
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.layout_order import named_versions
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.receiver import MAX_NUMBER, MAX_ORIGIN_BYTES, replicate_request
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.schema_versions import ReceivedSchemas
@@ -63,7 +63,7 @@ class ValueReceiver:
         self._result = pb.ValuesReply()
         self._has_waited = False
 
-    async def serve(self, link: Link) -> None:
+    async def serve(self, link: ReplicationLink) -> None:
         """Answer requests until the last one. Raises the error that ends the stream earlier."""
         replica = self._replica
         versions = named_versions(replica, self._marks[-1]) if self._marks else {}

@@ -13,7 +13,7 @@ from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.rates.rate import Rate
-from broker.topic.replication.link import Link
+from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
 from broker.topic.replication.schema_versions import SentSchemas
@@ -53,7 +53,7 @@ class ValueSender:
         self,
         replica: Replica,
         route: Route,
-        link: Link,
+        link: ReplicationLink,
         peer_formats: int,
         ordinals: range,
         may_store: Callable[[int], bool],

@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from broker.protocols.handler import HandlerContext
-from broker.protocols.kafka.connection import Connection
+from broker.protocols.kafka.connection import KafkaConnection
 from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactingBroker, config_with_faults
@@ -22,7 +22,7 @@ async def serve_kafka(process) -> None:
     context = HandlerContext("", process.broker, None, (), None)
 
     def accept(link: Side):
-        connection = Connection(context, set())
+        connection = KafkaConnection(context, set())
         connection.connection_made(Transport(link))
         return connection.data_received, lambda: connection.connection_lost(None)
 

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 from dataclasses import replace
 
-from broker.protocols.mqtt.connection import Connection
+from broker.protocols.mqtt.connection import MqttConnection
 from broker.service.context import BrokerContext
 from magnetar.runtime.network import Address
 from tests.sim.network import Side
@@ -19,7 +19,7 @@ MQTT_PORT = 1883
 class PausingTransport(Transport):
     """It holds back what arrives while reading is paused, the end of the stream included."""
 
-    def __init__(self, link: Side, connection: Connection) -> None:
+    def __init__(self, link: Side, connection: MqttConnection) -> None:
         super().__init__(link)
         self._connection = connection
         self._arrived: deque[bytes | None] = deque()
@@ -53,6 +53,6 @@ class MqttBroker(LinkedBroker):
         await self.network.listen(Address(self.name, MQTT_PORT), self._accept_device)
 
     def _accept_device(self, link: Side):
-        connection = Connection(self.broker, set())
+        connection = MqttConnection(self.broker, set())
         connection.connection_made(transport := PausingTransport(link, connection))
         return transport.arrive, transport.arrive

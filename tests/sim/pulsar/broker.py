@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from broker.protocols.handler import HandlerContext
-from broker.protocols.pulsar.connection import Connection
+from broker.protocols.pulsar.connection import PulsarConnection
 from magnetar.runtime.network import Address
 from tests.sim.compaction.world import CompactingBroker
 from tests.sim.network import Side
@@ -38,7 +38,7 @@ class PulsarBroker(CompactingBroker):
         context = HandlerContext("", self.broker, None, (), None)
 
         def accept(link: Side):
-            connection = Connection(context, {}, set())
+            connection = PulsarConnection(context, {}, set())
             connection.connection_made(Transport(link))
             return connection.data_received, lambda: connection.connection_lost(None)
 

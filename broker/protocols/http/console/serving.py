@@ -30,7 +30,7 @@ from broker.protocols.http.console import (
 )
 from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
 from broker.protocols.http.console.rendering import Templates
-from broker.protocols.http.console.session import Session
+from broker.protocols.http.console.session import SessionCookies
 from broker.protocols.http.credentials import principal_of
 from broker.protocols.http.statuses import status_of
 from broker.service.administration.requests import AdministrationApi, AuditEntry
@@ -92,7 +92,7 @@ class Console:
             values = {"status": 503, "text": "this broker is starting"}
             response = _html(self._templates.render("error", values), 503)
         else:
-            session = Session(request, self._keys, context.cluster_id, context.broker.clock)
+            session = SessionCookies(request, self._keys, context.cluster_id, context.broker.clock)
             response = await _Request(request, context, session, self._templates).serve(name)
             session.write_to(response)
         response.headers.update(HEADERS)
@@ -101,7 +101,11 @@ class Console:
 
 class _Request:
     def __init__(
-        self, request: web.Request, context: HandlerContext, session: Session, templates: Templates
+        self,
+        request: web.Request,
+        context: HandlerContext,
+        session: SessionCookies,
+        templates: Templates,
     ) -> None:
         self._request = request
         self._administration = context.administration

@@ -27,7 +27,7 @@ MAX_COOKIES: Final = 8
 MAX_NOTICE_CHARACTERS: Final = 600
 
 
-class Session:
+class SessionCookies:
     """Reads the cookies of one request, and writes those of its response."""
 
     def __init__(

@@ -21,7 +21,9 @@ MIN_FRAME_BYTES: Final = 4_096
 MAX_FRAME_BYTES: Final = 131_072
 
 
-class Link:
+class Client:
+    """The state that a connection's channels share, and the writing end of its socket."""
+
     def __init__(
         self,
         broker: Broker,
