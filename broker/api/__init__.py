@@ -4,6 +4,7 @@
 - `transactions`: the ids and states of transactions.
 - `half_messages`: messages that wait for a commit or a rollback.
 - `internal_topics`: the names of the topics that brokers keep for themselves.
+- `refusal`: the error that carries a wire protocol's own code.
 - `request_limits`: limits on names, properties and error texts.
 - `checksummed_text`: the encoding of ack ids and other handles that clients send back.
 """

@@ -33,6 +33,41 @@ def too_many_connections(protocol: str, limit: int) -> str:
     )
 
 
+class ReadBuffer(bytearray):
+    """The bytes that a connection has received but not handled. It limits how far it reads ahead.
+
+    It is a bytearray, so that parsing and deleting a frame need no call of a Python method.
+    """
+
+    __slots__ = ("_transport", "_wanted_bytes", "is_paused")
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        super().__init__()
+        self._transport = transport
+        self._wanted_bytes = 0
+        self.is_paused = False
+
+    def add(self, data: bytes, ahead_bytes: int) -> bool:
+        """Append data, and return whether the buffer has the size that `want` last asked for.
+
+        If so, and it has more than `ahead_bytes`, pause reading.
+        """
+        self.extend(data)
+        if len(self) < self._wanted_bytes:
+            return False
+        if len(self) > ahead_bytes and not self.is_paused:
+            self.is_paused = True
+            self._transport.pause_reading()
+        return True
+
+    def want(self, size_bytes: int) -> None:
+        """Resume reading, and do not pause again before the buffer has this size."""
+        self._wanted_bytes = size_bytes
+        if self.is_paused and not self._transport.is_closing():
+            self.is_paused = False
+            self._transport.resume_reading()
+
+
 class WriteBuffer:
     """Joins what is written in one turn of the event loop, and then passes it to `send`."""
 

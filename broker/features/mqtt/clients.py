@@ -12,12 +12,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Connect, Event, Message
 from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal, RemoteConnection
-from broker.features.mqtt.reasons import Reason, Refusal, reason_of
+from broker.features.mqtt.reasons import Reason, reason_of
 from broker.features.mqtt.records import Opened, Received
 from broker.features.mqtt.store import MqttSession, MqttStore, retained_size
 from broker.features.mqtt.subscribing import Subscribing
@@ -114,7 +115,7 @@ class Clients:
         wanted, store = event.connect, self._store
         if (refusal := self._refusal(wanted)) is not None:
             self._journal.send(
-                connection, kind=Event.CONNACK, reason=refusal.reason, problem=str(refusal)
+                connection, kind=Event.CONNACK, reason=reason_of(refusal), problem=str(refusal)
             )
             return
         if (session := store.by_client.get(wanted.client_id)) is not None:

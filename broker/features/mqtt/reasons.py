@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from broker.api.refusal import own_code
 from broker.api.requests import CredentialsEnded
 from magnetar.errors import (
     BacklogQuotaExceeded,
@@ -41,18 +42,11 @@ class Reason(IntEnum):
     MAXIMUM_CONNECT_TIME = 0xA0
 
 
-class Refusal(MagnetarError):
-    """An error with its own reason code."""
-
-    def __init__(self, reason: Reason, text: str) -> None:
-        super().__init__(text)
-        self.reason = reason
-
-
 def reason_of(error: MagnetarError) -> Reason:
+    """Return the reason code to send for an error."""
+    if (reason := own_code(error, Reason)) is not None:
+        return reason
     match error:
-        case Refusal():
-            return error.reason
         case CredentialsEnded():
             return Reason.MAXIMUM_CONNECT_TIME
         case Unauthorized():

@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
+from broker.api.refusal import Refusal
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.consuming import Consuming
 from broker.protocols.amqp.declarations import Declarations
-from broker.protocols.amqp.errors import Code, Refusal, described
+from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import InvalidArgument, MagnetarError

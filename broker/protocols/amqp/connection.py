@@ -8,15 +8,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
+from broker.api.refusal import Refusal
 from broker.features.queues.context import future_of
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.channel import Channel
 from broker.protocols.amqp.client import Client
-from broker.protocols.amqp.errors import Code, Refusal, described
+from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
 from broker.protocols.handler import HandlerContext
-from broker.protocols.tcp_port import OpenConnection, too_many_connections
+from broker.protocols.tcp_port import OpenConnection, ReadBuffer, too_many_connections
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
@@ -44,9 +45,8 @@ class AmqpConnection(asyncio.Protocol):
     def __init__(self, context: HandlerContext, connections: set[OpenConnection]) -> None:
         self._context = context
         self._connections = connections
-        self._received = bytearray()
         self._channels: dict[int, Channel] = {}
-        self._is_lost = self._is_read_paused = self._is_open = False
+        self._is_lost = self._is_open = False
         self._silent_beats = 0
         self._failure: MagnetarError | None = None
         self._method: Method | None = None
@@ -55,6 +55,7 @@ class AmqpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._received = ReadBuffer(self._transport)
         self._client = Client(self._context.broker, self._transport, self._fail)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
@@ -63,13 +64,10 @@ class AmqpConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
-        self._received += data
         self._silent_beats = 0
-        self._client.changed.wake()
-        limit = READ_AHEAD_BYTES if self._is_open else 2 * MAX_LOGIN_FRAME_BYTES
-        if len(self._received) > limit and not self._is_read_paused:
-            self._is_read_paused = True
-            self._transport.pause_reading()
+        ahead_bytes = READ_AHEAD_BYTES if self._is_open else 2 * MAX_LOGIN_FRAME_BYTES
+        if self._received.add(data, ahead_bytes):
+            self._client.changed.wake()
 
     def pause_writing(self) -> None:
         self._client.is_write_paused = True
@@ -151,7 +149,7 @@ class AmqpConnection(asyncio.Protocol):
     async def _open(self) -> None:
         client, size = self._client, len(methods.PROTOCOL_HEADER)
         while len(self._received) < size:
-            await self._more()
+            await self._more(size)
         if self._received[:size] != methods.PROTOCOL_HEADER:
             client.write(methods.PROTOCOL_HEADER)
             raise _Disconnected
@@ -178,7 +176,7 @@ class AmqpConnection(asyncio.Protocol):
             await client.broker.clock.sleep(client.heartbeat_s / 2)
             if not client.is_write_paused:
                 client.write(methods.HEARTBEAT_FRAME)
-            self._silent_beats += not self._is_read_paused or client.is_write_paused
+            self._silent_beats += not self._received.is_paused or client.is_write_paused
             if self._silent_beats > MISSED_HEARTBEATS:
                 _log.info("AMQP client %s has missed its heartbeats", client.address)
                 self._transport.abort()
@@ -205,25 +203,23 @@ class AmqpConnection(asyncio.Protocol):
 
     # --- frames
 
-    async def _more(self) -> None:
+    async def _more(self, size_bytes: int) -> None:
         if self._is_lost:
             raise _Disconnected
-        if self._is_read_paused:
-            self._is_read_paused = False
-            self._transport.resume_reading()
+        self._received.want(size_bytes)
         await self._client.changed.wait()
 
     async def _next_frame(self) -> tuple[int, int, bytes]:
         """Return the type, the channel and the payload."""
         received = self._received
         while len(received) < FRAME_HEADER.size:
-            await self._more()
+            await self._more(FRAME_HEADER.size)
         kind, channel, size = FRAME_HEADER.unpack_from(received)
         limit = self._client.max_frame_bytes if self._is_open else MAX_LOGIN_FRAME_BYTES
         if size > limit:
             raise Refusal(Code.FRAME_ERROR, f"a frame has {size:,} bytes; the limit is {limit:,}")
         while len(received) <= (end := FRAME_HEADER.size + size):
-            await self._more()
+            await self._more(end + 1)
         if received[end] != methods.FRAME_END[0]:
             raise Refusal(Code.FRAME_ERROR, "a frame does not end where its header says")
         payload = bytes(received[FRAME_HEADER.size : end])

@@ -10,6 +10,7 @@ from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 from broker.access.rules import CONSUME
+from broker.api.refusal import Refusal
 from broker.cluster.links.link_pb2 import Attach, Outcome
 from broker.features.queues.exchanges.receiver import Held, Kind, Receiver
 from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
@@ -18,7 +19,7 @@ from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.values import Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
-from broker.protocols.amqp.errors import Code, Refusal
+from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.abridge import quoted

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
+from broker.api.refusal import own_code
 from broker.api.requests import NotServing
 from broker.features.queues.routing.table import MAX_SHORT_STRING_BYTES
 from magnetar import errors
@@ -32,12 +33,6 @@ class Code(IntEnum):
         return not 400 <= self < 500
 
 
-class Refusal(errors.MagnetarError):
-    def __init__(self, code: Code, message: str) -> None:
-        super().__init__(message)
-        self.code = code
-
-
 _CODES: Final[dict[type, Code]] = {
     errors.Unauthorized: Code.ACCESS_REFUSED,
     errors.ResourceNotFound: Code.NOT_FOUND,
@@ -58,9 +53,7 @@ _CODES: Final[dict[type, Code]] = {
 
 def described(error: errors.MagnetarError) -> tuple[Code, str]:
     """Return the reply code and the reply text."""
-    if isinstance(error, Refusal):
-        code = error.code
-    else:
+    if (code := own_code(error, Code)) is None:
         code = next((_CODES[x] for x in type(error).__mro__ if x in _CODES), Code.INTERNAL_ERROR)
     text = f"{code.name} - {error}".encode(errors="replace")[:MAX_SHORT_STRING_BYTES]
     return code, text.decode(errors="ignore")

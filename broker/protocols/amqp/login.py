@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from broker.api.refusal import Refusal
 from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Client
-from broker.protocols.amqp.errors import Code, Refusal
+from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import full_namespace, password_header
 from magnetar import __version__

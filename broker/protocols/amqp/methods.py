@@ -6,9 +6,10 @@ import struct
 from enum import Enum
 from typing import Any, Final
 
+from broker.api.refusal import Refusal
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import long_string, short_string
-from broker.protocols.amqp.errors import Code, Refusal
+from broker.protocols.amqp.errors import Code
 from magnetar.errors import InvalidFrame
 
 PROTOCOL_HEADER: Final = b"AMQP\0\0\x09\x01"

@@ -9,12 +9,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.features.queues.exchanges.appender import QueueFull
 from broker.features.queues.requests import REPLY_TO, check_size
 from broker.features.queues.routing.message import Message, Properties, Property, parse_properties
 from broker.features.queues.routing.values import Queue
 from broker.protocols.amqp.client import Client
-from broker.protocols.amqp.errors import Code, Refusal
+from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError

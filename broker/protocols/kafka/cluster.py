@@ -9,10 +9,11 @@ from hashlib import blake2b
 from typing import Final
 
 from broker.api.internal_topics import OFFSETS_TOPIC
+from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.protocols.kafka import errors
 from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
-from broker.protocols.kafka.errors import FAILURES, Code, Refusal, code_of, described
+from broker.protocols.kafka.errors import FAILURES, Code, code_of, described
 from broker.protocols.kafka.messages.cluster import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,

@@ -13,7 +13,8 @@ from collections.abc import Callable, Container, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from broker.protocols.kafka.errors import Code, Refusal
+from broker.api.refusal import Refusal
+from broker.protocols.kafka.errors import Code
 from magnetar.abridge import quoted
 from tenants.kafka_cleanup import CLEANUP_POLICY as CLEANUP_POLICY
 from tenants.kafka_cleanup import DELETES_COMPACTED, LAG_POLICIES, cleanup_policies, stored_configs

@@ -33,7 +33,13 @@ from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Producers
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
-from broker.protocols.tcp_port import OpenConnection, certificate_of, peer_of, too_many_connections
+from broker.protocols.tcp_port import (
+    OpenConnection,
+    ReadBuffer,
+    certificate_of,
+    peer_of,
+    too_many_connections,
+)
 from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
@@ -63,14 +69,13 @@ class KafkaConnection(asyncio.Protocol):
         self._context = context
         self._connections = connections
         self._limits = context.broker.settings.kafka
-        self._received = bytearray()
-        self._wanted_bytes = 0
         self._responses: deque[tuple[Header, Any]] = deque()
         self._changed = asyncio.Event()
-        self._is_lost = self._is_read_paused = self._is_write_paused = self._must_finish = False
+        self._is_lost = self._is_write_paused = self._must_finish = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._received = ReadBuffer(self._transport)
         address = peer_of(transport)
         self._client = Client(self._context, address, certificate_of(transport))
         self._login = Login(self._client)
@@ -83,13 +88,9 @@ class KafkaConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
-        self._received += data
-        if len(self._received) >= self._wanted_bytes:
+        ahead_bytes = READ_AHEAD_BYTES if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+        if self._received.add(data, ahead_bytes):
             self._changed.set()
-            ahead_bytes = READ_AHEAD_BYTES if self._login.is_done else MAX_LOGIN_FRAME_BYTES
-            if len(self._received) > ahead_bytes and not self._is_read_paused:
-                self._is_read_paused = True
-                self._transport.pause_reading()
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
@@ -207,10 +208,7 @@ class KafkaConnection(asyncio.Protocol):
 
     async def _receive(self, size_bytes: int) -> None:
         if len(self._received) < size_bytes:
-            self._wanted_bytes = size_bytes
-            if self._is_read_paused and not self._transport.is_closing():
-                self._is_read_paused = False
-                self._transport.resume_reading()
+            self._received.want(size_bytes)
             await self._until(lambda: len(self._received) >= size_bytes)
 
     async def _until(self, condition: Callable[[], bool]) -> None:

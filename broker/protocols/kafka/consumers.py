@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.features.groups.api import (
     JOINING,
@@ -15,7 +16,7 @@ from broker.features.groups.api import (
     Wanted,
 )
 from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, Refusal, described
+from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, described
 from broker.protocols.kafka.messages import consumers as wire
 from magnetar.errors import InvalidArgument
 

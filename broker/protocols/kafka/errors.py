@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
+from broker.api.refusal import own_code
 from broker.api.request_limits import shortened
 from broker.api.requests import ChecksumMismatch, NotPermitted, OffsetOutOfRange
 from broker.features.groups.api import GroupError, Problem
@@ -78,14 +79,6 @@ class Code(IntEnum):
     UNSUPPORTED_ASSIGNOR = 112
     STALE_MEMBER_EPOCH = 113
     INVALID_REGULAR_EXPRESSION = 128
-
-
-class Refusal(errors.MagnetarError):
-    """An error that only this protocol has."""
-
-    def __init__(self, code: Code, message: str) -> None:
-        super().__init__(message)
-        self.code = code
 
 
 FAILURES: Final = (errors.MagnetarError, TimeoutError)
@@ -188,8 +181,8 @@ def code_of(error: Exception, codes: Codes) -> Code:
     """Return an error's code. If the credentials have ended, raise it, to close the connection."""
     if isinstance(error, errors.Unauthorized) and not isinstance(error, NotPermitted):
         raise error
-    if isinstance(error, Refusal):
-        return error.code
+    if (code := own_code(error, Code)) is not None:
+        return code
     if isinstance(error, GroupError):
         return _PROBLEMS[error.problem]
     return next(codes[kind] for kind in type(error).__mro__ if kind in codes)

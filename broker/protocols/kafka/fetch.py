@@ -10,9 +10,10 @@ from functools import partial
 from typing import Final
 
 from broker.access.rules import CONSUME, Resource
+from broker.api.refusal import Refusal
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client, concurrently
-from broker.protocols.kafka.errors import FAILURES, READING, Code, Refusal, code_of
+from broker.protocols.kafka.errors import FAILURES, READING, Code, code_of
 from broker.protocols.kafka.messages.records import (
     DeleteRecordsRequest,
     DeleteRecordsResponse,

@@ -6,8 +6,9 @@ from typing import NamedTuple
 
 from crc32c import crc32c
 
+from broker.api.refusal import Refusal
 from broker.api.requests import ChecksumMismatch
-from broker.protocols.kafka.errors import Code, Refusal
+from broker.protocols.kafka.errors import Code
 from magnetar.entry import WireProtocol, encode_foreign, kafka
 from magnetar.errors import InvalidFrame
 

@@ -13,12 +13,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from broker.api.refusal import Refusal
 from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.configs import produce_rules
-from broker.protocols.kafka.errors import FAILURES, WRITING, Code, Refusal, described
+from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.messages.records import (
     ProducedPartition,

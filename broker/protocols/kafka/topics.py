@@ -8,10 +8,11 @@ from typing import Final
 
 from broker.access.rules import LOOKUP, Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
+from broker.api.refusal import Refusal
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.configs import Configs
-from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, Refusal, described
+from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import topics as wire
 from broker.service.administration.requests import AdministrationApi
 from magnetar.errors import ResourceExists, TopicNotFound

@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from broker.access.rules import Resource
+from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted
 from broker.api.transactions import NO_PRODUCER, ProducerEpoch, Status
 from broker.features.transactions.api import TransactionalIdDescription
 from broker.features.transactions.transactional_ids import TransactionalIds
 from broker.protocols.kafka.client import Client, is_visible
-from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, Code, Refusal, code_of
+from broker.protocols.kafka.errors import FAILURES, TRANSACTIONS, Code, code_of
 from broker.protocols.kafka.messages import transactions as wire
 from broker.protocols.kafka.messages.commits import PartitionResult, TopicResult
 from broker.protocols.kafka.messages.records import (

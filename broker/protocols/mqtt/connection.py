@@ -7,10 +7,11 @@ import logging
 from typing import Final, cast
 
 from broker.access.rules import CONSUME, PRODUCE
+from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.intake import HEADER_BYTES
 from broker.features.mqtt.link import MqttLink
-from broker.features.mqtt.reasons import Reason, Refusal, reason_of
+from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.mqtt.fields import Properties, Property, varint_at
 from broker.protocols.mqtt.login import Accepted, log_in

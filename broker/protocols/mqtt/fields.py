@@ -6,7 +6,8 @@ from collections.abc import Collection, Mapping
 from enum import IntEnum
 from typing import Any, Final
 
-from broker.features.mqtt.reasons import Reason, Refusal
+from broker.api.refusal import Refusal
+from broker.features.mqtt.reasons import Reason
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import is_valid_string
 

@@ -6,8 +6,9 @@ from typing import Final, NamedTuple
 
 from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, PRODUCE
+from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
-from broker.features.mqtt.reasons import Reason, Refusal
+from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.requests import Rights
 from broker.protocols.credentials import ConnectionCredentials, password_header
 from broker.protocols.mqtt.packets import V5, Login

@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event, Message
-from broker.features.mqtt.reasons import Reason, Refusal
+from broker.features.mqtt.reasons import Reason
 from broker.protocols.mqtt.fields import (
     Properties,
     Property,

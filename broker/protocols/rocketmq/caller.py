@@ -6,11 +6,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from broker.access.rules import Resource
+from broker.api.refusal import Refusal
 from broker.api.requests import Principal
 from broker.protocols.credentials import TOKEN_PREFIX, full_namespace, password_header
 from broker.protocols.grpc_tls import client_certificate
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.protocols.rocketmq.errors import Refusal
+from broker.protocols.rocketmq.errors import Code
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.topic import TopicName
@@ -46,14 +47,15 @@ class Caller:
         name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
         if name.partition >= 0:
             raise Refusal(
-                pb.ILLEGAL_TOPIC, f"{name.local} is the name of a partition; use {name.base.local}"
+                Code.ILLEGAL_TOPIC,
+                f"{name.local} is the name of a partition; use {name.base.local}",
             )
         return name
 
     def group(self, topic: pb.Resource, group: pb.Resource) -> Group:
         if not (0 < len(group.name) <= MAX_NAME_CHARACTERS and group.name.isprintable()):
             raise Refusal(
-                pb.ILLEGAL_CONSUMER_GROUP,
+                Code.ILLEGAL_CONSUMER_GROUP,
                 f"invalid consumer group {quoted(group.name)}; use 1 to {MAX_NAME_CHARACTERS}"
                 " printable characters",
             )
@@ -74,7 +76,7 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
     await broker.permit(principal, "cluster.get", Resource())
     if len(client_id := headers.get("x-mq-client-id", "")) > MAX_NAME_CHARACTERS:
         raise Refusal(
-            pb.BAD_REQUEST,
+            Code.BAD_REQUEST,
             f"the client id has {len(client_id):,} characters; use at most {MAX_NAME_CHARACTERS}",
         )
     return Caller(principal, client_id, headers.get("x-mq-namespace", ""), context.time_remaining())

@@ -11,10 +11,11 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from broker.access.rules import CONSUME
+from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller, Group
 from broker.protocols.rocketmq.conversion import incoming, ms_of, time_of
-from broker.protocols.rocketmq.errors import OK, Refusal, refusing, status_of
+from broker.protocols.rocketmq.errors import OK, Code, refusing, status_of
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.selector.message_filter import parse_filter
 from broker.service.gateway.gateway import Gateway, GatewayRequest
@@ -78,9 +79,9 @@ class Consuming:
         elif caller.client_id:
             count, lease_ms = min(count, self._renewals.room_for(caller)), self._renewals.lease_ms
         else:
-            raise Refusal(pb.CLIENT_ID_REQUIRED, "a push consumer must send x-mq-client-id")
+            raise Refusal(Code.CLIENT_ID_REQUIRED, "a push consumer must send x-mq-client-id")
         if (wait_ms := ms_of(request.long_polling_timeout)) < 0:
-            raise Refusal(pb.ILLEGAL_POLLING_TIME, f"cannot wait {wait_ms:,} ms; give 0 or more")
+            raise Refusal(Code.ILLEGAL_POLLING_TIME, f"cannot wait {wait_ms:,} ms; give 0 or more")
         if caller.timeout_s is not None:
             left_ms = max(0, round((caller.timeout_s - RESPONSE_MARGIN_S) * 1000))
             is_given = request.HasField("long_polling_timeout")
@@ -99,7 +100,7 @@ class Consuming:
 
     def _invisible_ms(self, duration: pb.Time, min_ms: int) -> int:
         max_ms = round(self._settings.limits.pull.longest_lease_s * 1000)
-        with refusing(pb.ILLEGAL_INVISIBLE_TIME):
+        with refusing(Code.ILLEGAL_INVISIBLE_TIME):
             check_range("the invisible time in milliseconds", ms_of(duration), min_ms, max_ms)
         return ms_of(duration)
 
@@ -167,13 +168,13 @@ class Consuming:
         """Clients retry without end after any code other than INVALID_RECEIPT_HANDLE."""
         async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
             gone = (SubscriptionNotFound, TopicNotFound, MessageNotFound)
-            with refusing(pb.INVALID_RECEIPT_HANDLE, *gone):
+            with refusing(Code.INVALID_RECEIPT_HANDLE, *gone):
                 yield allowed
 
 
 def _filter(given: pb.FilterExpression) -> tuple[str, str]:
     """Return the tags and the expression."""
-    with refusing(pb.ILLEGAL_FILTER_EXPRESSION):
+    with refusing(Code.ILLEGAL_FILTER_EXPRESSION):
         if given.type not in (0, pb.TAG, pb.SQL):
             raise InvalidArgument(f"unknown filter type {given.type}; use TAG or SQL")
         found = ("", given.expression) if given.type == pb.SQL else (given.expression, "")

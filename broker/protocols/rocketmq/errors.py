@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import IntEnum
 from typing import Final
 
+from broker.api.refusal import Refusal, own_code
 from broker.api.request_limits import shortened
 from broker.api.requests import CredentialsEnded, NotPermitted
 from broker.protocols.rocketmq import service_pb2 as pb
@@ -38,16 +40,30 @@ _CODES: Final[dict[type, pb.Code.ValueType]] = {
 _log = logging.getLogger(__name__)
 
 
-class Refusal(errors.MagnetarError):
-    """An error for which the protocol has a code of its own."""
+class Code(IntEnum):
+    """The codes that a `Refusal` may have. Generated enums are plain ints at run time."""
 
-    def __init__(self, code: pb.Code.ValueType, text: str) -> None:
-        super().__init__(text)
-        self.code = code
+    BAD_REQUEST = pb.BAD_REQUEST
+    ILLEGAL_ACCESS_POINT = pb.ILLEGAL_ACCESS_POINT
+    ILLEGAL_TOPIC = pb.ILLEGAL_TOPIC
+    ILLEGAL_CONSUMER_GROUP = pb.ILLEGAL_CONSUMER_GROUP
+    ILLEGAL_MESSAGE_PROPERTY_KEY = pb.ILLEGAL_MESSAGE_PROPERTY_KEY
+    INVALID_TRANSACTION_ID = pb.INVALID_TRANSACTION_ID
+    ILLEGAL_MESSAGE_ID = pb.ILLEGAL_MESSAGE_ID
+    ILLEGAL_FILTER_EXPRESSION = pb.ILLEGAL_FILTER_EXPRESSION
+    ILLEGAL_INVISIBLE_TIME = pb.ILLEGAL_INVISIBLE_TIME
+    ILLEGAL_DELIVERY_TIME = pb.ILLEGAL_DELIVERY_TIME
+    INVALID_RECEIPT_HANDLE = pb.INVALID_RECEIPT_HANDLE
+    MESSAGE_PROPERTY_CONFLICT_WITH_TYPE = pb.MESSAGE_PROPERTY_CONFLICT_WITH_TYPE
+    UNRECOGNIZED_CLIENT_TYPE = pb.UNRECOGNIZED_CLIENT_TYPE
+    MESSAGE_CORRUPTED = pb.MESSAGE_CORRUPTED
+    CLIENT_ID_REQUIRED = pb.CLIENT_ID_REQUIRED
+    ILLEGAL_POLLING_TIME = pb.ILLEGAL_POLLING_TIME
+    MESSAGE_PROPERTIES_TOO_LARGE = pb.MESSAGE_PROPERTIES_TOO_LARGE
 
 
 @contextmanager
-def refusing(code: pb.Code.ValueType, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
+def refusing(code: Code, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
     """Give this code to InvalidArgument and to the other kinds of error."""
     try:
         yield
@@ -63,7 +79,8 @@ def status_of(error: Exception) -> pb.Status:
     if not isinstance(error, errors.MagnetarError):
         _log.error("a request of a RocketMQ client failed", exc_info=error)
         return pb.Status(code=pb.INTERNAL_SERVER_ERROR, message="see the broker's log")
-    code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
-    return pb.Status(
-        code=error.code if isinstance(error, Refusal) else code, message=shortened(str(error))
-    )
+    if (own := own_code(error, Code)) is not None:
+        code = pb.Code.ValueType(own)
+    else:
+        code = next(_CODES[kind] for kind in type(error).__mro__ if kind in _CODES)
+    return pb.Status(code=code, message=shortened(str(error)))

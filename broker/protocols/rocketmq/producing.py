@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from broker.access.rules import PRODUCE, Resource
 from broker.api.half_messages import Decide, Decision
+from broker.api.refusal import Refusal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import conversion
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
-from broker.protocols.rocketmq.errors import OK, Refusal, refusing
+from broker.protocols.rocketmq.errors import OK, Code, refusing
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import Telemetry
 from broker.service.gateway.values import PublishRequest, check_count
@@ -93,7 +94,7 @@ class Producing:
             # The checker does not know the outcome yet, and will be asked again.
             await self._broker.permit(caller.principal, PRODUCE, Resource.of(topic))
             return pb.StatusResponse(status=OK)
-        with refusing(pb.INVALID_TRANSACTION_ID):
+        with refusing(Code.INVALID_TRANSACTION_ID):
             message_id, outcome = await self._decide(
                 caller, topic, request.transaction_id, decision
             )
@@ -105,7 +106,7 @@ class Producing:
         else:
             return pb.StatusResponse(status=OK)
         raise Refusal(
-            pb.INVALID_TRANSACTION_ID,
+            Code.INVALID_TRANSACTION_ID,
             f"the {decision} has no effect: half message {message_id} {problem}",
         )
 

@@ -5,10 +5,11 @@ A topic has one queue, whatever its number of partitions. The broker chooses the
 
 from __future__ import annotations
 
+from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import SERVED_TYPES
-from broker.protocols.rocketmq.errors import OK, Refusal
+from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from magnetar.errors import TopicNotFound
 
@@ -36,7 +37,7 @@ class Routes:
         name = caller.topic(topic)
         if not endpoints.addresses:
             raise Refusal(
-                pb.ILLEGAL_ACCESS_POINT, "the request has no endpoints; give the broker's"
+                Code.ILLEGAL_ACCESS_POINT, "the request has no endpoints; give the broker's"
             )
         try:  # clients repeat this call, so it must not create a topic that was deleted
             await self._broker.lookup(caller.principal, name.full, create=False, load=False)

@@ -7,10 +7,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import time_of
-from broker.protocols.rocketmq.errors import OK, Refusal
+from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from broker.service.gateway.values import Overloaded
 from broker.settings import BrokerSettings
@@ -135,7 +136,7 @@ def settings_for(asked: pb.Settings, own: BrokerSettings) -> pb.Settings:
         policy.customized_backoff.next.add(seconds=MAX_RETRY_DELAY_S)
     else:
         raise Refusal(
-            pb.UNRECOGNIZED_CLIENT_TYPE,
+            Code.UNRECOGNIZED_CLIENT_TYPE,
             f"client type {asked.client_type} is not supported; use a producer, a simple consumer"
             " or a push consumer",
         )

@@ -21,9 +21,9 @@ import cramjam
 import lz4.frame
 import zstandard
 
+from broker.api.refusal import Refusal
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import Fixed, Versions
-from broker.protocols.kafka.errors import Refusal
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.outbound import batch_of
 from broker.topic.fetching.fetcher import Fetched
