@@ -9,11 +9,9 @@ from functools import partial
 from typing import Final
 
 from broker.api.requests import (
-    Access,
     Delivery,
     MessagePosition,
     OpenConsumer,
-    Receipt,
     SubscriptionKind,
 )
 from broker.cluster.links import link_pb2 as pb
@@ -23,7 +21,7 @@ from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
 from broker.features.queues.routing.deaths import Reason
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.own_producer import OwnProducer
 from magnetar.entry import EntryView, Formats, parse_prefix, select
 from magnetar.errors import (
     BacklogQuotaExceeded,
@@ -41,7 +39,6 @@ GET_POLL_S: Final = 0.002
 GET_TIMEOUT_S: Final = 5.0
 """How long `get` waits for a message that is counted, but that an open transaction may hold up."""
 ALL_AGES_MS: Final = -(1 << 40)
-_ACCESS: Final = Access(has_generated_name=True)
 
 
 class QueueSession:
@@ -57,9 +54,8 @@ class QueueSession:
         self._session = session
         self._producer_name = producer_name
         self._destroy = destroy
-        self._producer: ProducerSession | None = None
+        self._producer: OwnProducer | None = None
         self._stored_through = -1
-        self._on_receipt: Callable[[MagnetarError | None], None] = lambda _error: None
         self._consumers: dict[int, LinkedConsumer] = {}
         self._cancelled: dict[int, None] = {}
         self._sent_bytes: dict[int, int] = {}
@@ -71,7 +67,7 @@ class QueueSession:
     def close(self) -> None:
         self._queue.sessions.pop(self._session, None)
         if self._producer is not None:
-            self._producer.close(permanently=True)
+            self._producer.session.close(permanently=True)
         for number in [*self._consumers]:
             self._close_consumer(number)
 
@@ -128,21 +124,16 @@ class QueueSession:
             await queue.enforce_length()
         return pb.Response(messages=end)
 
-    async def _open_producer(self) -> ProducerSession:
-        def on_receipts(receipts: list[Receipt]) -> None:
-            self._on_receipt(receipts[0].error)
-
-        self._producer = await self._queue.host.publishing.open_producer(
-            self._producer_name, 0, on_receipts, self._session.end, _ACCESS
-        )
-        self._producer.host = self._producer_name
-        self._stored_through = self._producer.last_sequence_id
+    async def _open_producer(self) -> OwnProducer:
+        publishing = self._queue.host.publishing
+        self._producer = await OwnProducer.open(publishing, self._producer_name, self._session.end)
+        self._stored_through = self._producer.session.last_sequence_id
         return self._producer
 
-    async def _store(self, producer: ProducerSession, batch: bytes) -> MagnetarError | None:
+    async def _store(self, producer: OwnProducer, batch: bytes) -> MagnetarError | None:
         host = self._queue.host
-        while producer.congested or self._queue.is_sealed:
-            await producer.ready()
+        while producer.session.congested or self._queue.is_sealed:
+            await producer.session.ready()
             await self._queue.until_unsealed()
         if host.standby:
             return InvalidArgument(f"{host.name}: {host.standby}")
@@ -151,9 +142,7 @@ class QueueSession:
                 f"{host.name} is full (settings memory_topic_bytes and memory_bytes); consume it"
                 " faster, or use a durable queue"
             )
-        receipt = future_of(partial(setattr, self, "_on_receipt"))
-        producer.publish(batch)
-        return await receipt
+        return await producer.store(batch)
 
     # --- consuming
 

@@ -9,7 +9,6 @@ from typing import Final, cast
 from broker.access.rules import CONSUME, PRODUCE
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event
-from broker.features.mqtt.intake import HEADER_BYTES
 from broker.features.mqtt.link import MqttLink
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
@@ -25,6 +24,7 @@ from broker.protocols.tcp_port import (
     too_many_connections,
 )
 from broker.service.broker import Broker
+from broker.topic.publishing.own_producer import HEADER_BYTES
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,

@@ -2,6 +2,7 @@
 
 - `publishing`: validates, deduplicates and appends batches.
 - `producer_session`: the broker's side of one producer.
+- `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.
 - `resends`: answers a duplicate batch with the message ids of the original.
 - `unordered_ids`: deduplicates producers whose sequence ids do not always increase.

@@ -12,12 +12,11 @@ from broker.cluster.links.link_pb2 import Request, Response
 from broker.features.queues.routing.message import Message, encode_messages
 from broker.features.queues.routing.values import Queue
 from broker.topic.on_done import OnDone
+from broker.topic.publishing.own_producer import take_batch
 from magnetar.abridge import quoted
-from magnetar.entry import MAX_MESSAGES_A_BATCH
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 
 MAX_BATCH_BYTES: Final = 128 << 10
-HEADER_BYTES: Final = 256
 
 
 class QueueFull(BacklogQuotaExceeded):
@@ -45,7 +44,7 @@ class Appender:
         self.producer_name = f"~queue-{link.context.random.getrandbits(96):x}"
         self._waiting: deque[_Waiting] = deque()
         self._next_sequence_id = 0
-        self._max_bytes = 0
+        self._topic_max_bytes = 0
         self._is_busy = False
 
     def __len__(self) -> int:
@@ -59,7 +58,7 @@ class Appender:
             asyncio.get_running_loop().call_soon(self._send)
 
     def opened(self, max_batch_bytes: int) -> None:
-        self._max_bytes = min(max_batch_bytes - HEADER_BYTES, MAX_BATCH_BYTES)
+        self._topic_max_bytes = max_batch_bytes
         if not self._is_busy:
             self._send()
 
@@ -67,12 +66,7 @@ class Appender:
         self._is_busy = bool(self._waiting) and self._link.is_open
         if not self._is_busy:
             return
-        taken = [self._waiting.popleft()]
-        room_bytes = self._max_bytes - taken[0].size_bytes
-        while self._waiting and len(taken) < MAX_MESSAGES_A_BATCH:
-            if (room_bytes := room_bytes - self._waiting[0].size_bytes) < 0:
-                break
-            taken.append(self._waiting.popleft())
+        taken = take_batch(self._waiting, MAX_BATCH_BYTES, self._topic_max_bytes)
         try:
             batch = encode_messages(
                 [one.message for one in taken],

@@ -1,0 +1,82 @@
+"""Batching and a producer for messages that a broker publishes on behalf of its clients."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import Final, Protocol, TypeVar
+
+from broker.api.requests import Access, OnEnded, Receipt
+from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.publishing import Publishing
+from magnetar.entry import MAX_MESSAGES_A_BATCH
+from magnetar.errors import MagnetarError
+
+HEADER_BYTES: Final = 256
+"""The part of a topic's max message size that is reserved for the header of a batch."""
+_ACCESS: Final = Access(has_generated_name=True)
+
+
+class _Sized(Protocol):
+    @property
+    def size_bytes(self) -> int: ...
+
+
+Item = TypeVar("Item", bound=_Sized)
+
+
+def take_batch(waiting: deque[Item], max_bytes: int, topic_max_bytes: int) -> list[Item]:
+    """Remove and return the first messages that fit into one batch, and at least one.
+
+    A message that the topic may refuse for its size thus gets a batch of its own.
+    """
+    taken = [waiting.popleft()]
+    room_bytes = min(topic_max_bytes - HEADER_BYTES, max_bytes) - taken[0].size_bytes
+    while waiting and len(taken) < MAX_MESSAGES_A_BATCH:
+        if (room_bytes := room_bytes - waiting[0].size_bytes) < 0:
+            break
+        taken.append(waiting.popleft())
+    return taken
+
+
+class OwnProducer:
+    """A producer at a topic of this broker, with one batch in flight. Create it with `open`."""
+
+    session: ProducerSession
+
+    def __init__(self) -> None:
+        self.end_ordinal = 0
+        """The ordinal after the last batch that was stored."""
+        self._result: asyncio.Future[MagnetarError | None] | None = None
+
+    @classmethod
+    async def open(
+        cls, publishing: Publishing, name: str, on_ended: OnEnded = lambda _error: None
+    ) -> OwnProducer:
+        """Open a shared producer. `on_ended` is called if the topic closes it."""
+
+        def ended(error: MagnetarError) -> None:
+            on_ended(error)
+            producer._finish(error)
+
+        producer = cls()
+        producer.session = await publishing.open_producer(name, 0, producer._stored, ended, _ACCESS)
+        producer.session.host = name
+        return producer
+
+    def store(self, batch: bytes) -> asyncio.Future[MagnetarError | None]:
+        """Publish a batch. The result is None once it is durable, or else the error.
+
+        The session must be open and not congested.
+        """
+        self._result = asyncio.get_running_loop().create_future()
+        self.session.publish(batch)
+        return self._result
+
+    def _stored(self, receipts: list[Receipt]) -> None:
+        self.end_ordinal = receipts[0].first_ordinal + receipts[0].count
+        self._finish(receipts[0].error)
+
+    def _finish(self, error: MagnetarError | None) -> None:
+        if self._result is not None and not self._result.done():
+            self._result.set_result(error)
