@@ -6,7 +6,8 @@
 - `topic_locator`: finds the owner of a topic, and opens the topic.
 - `topic_loader`: claims and recovers a topic.
 - `leaders`: names the leader of a partition without loading it.
-- `links`: streams and calls from any broker to the owner of a topic.
+- `owner_calls`: calls the owners of several topics, with one request per broker.
+- `links`: streams from any broker to the owner of a topic.
 - `maintenance`: periodic work on the loaded topics.
 - `lag_report`: writes the replication lag of the loaded topics to the metadata.
 """

@@ -1,25 +1,27 @@
 """Names the leader of a partition for Kafka's clients and for transactions, without loading it.
 
-The leader is the partition's live owner, or else the broker that would become its owner. This only
-routes clients: a wrong answer makes them ask again. The records are cached and watched.
+This is a cache of watched records in front of `Ownership`. The leader is the partition's owner, or
+the broker that would become its owner if it has none or if the owner refuses connections. That
+broker takes the partition over when a request arrives. A wrong answer only makes clients ask again.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from broker.api.requests import TopicDescription
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from broker.cluster.ownership.ownership import preferred
-from broker.cluster.ownership.placement import Placement
+from broker.cluster.ownership.ownership import ProbeResult
+from broker.cluster.ownership.topic_registry import CONCURRENT_LOADS
 from broker.cluster.topic_locator import TopicLocator
 from broker.topic.topic import Topic
-from magnetar.errors import NotOwner, ResourceExists, TopicNotFound
+from magnetar.concurrency.together import all_done
+from magnetar.errors import MagnetarError, NotOwner, ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import KAFKA, BrokerDirectory, BrokerRegistration
-from metadata.levels import common_level
 from metadata.topics import Owner, TopicRecord
 from tenants.record_cache import RecordCache
 
@@ -34,22 +36,19 @@ class _Summary(NamedTuple):
 
 
 class Leaders:
-    """Checks no permissions. Every method may raise MetadataError or NotServing."""
+    """Names and opens leaders. It checks no permissions, and raises MetadataError or NotServing."""
 
     def __init__(
-        self,
-        locator: TopicLocator,
-        catalog: TopicCatalog,
-        directory: BrokerDirectory,
-        placement: Placement,
+        self, locator: TopicLocator, catalog: TopicCatalog, directory: BrokerDirectory
     ) -> None:
         self._locator = locator
+        self._ownership = locator.ownership
         self._catalog = catalog
         self._directory = directory
-        self._placement = placement
         self._records: RecordCache[_Summary] = RecordCache(MAX_CACHED_RECORDS)
 
     def stop(self) -> None:
+        """Cancel the watches on the cached records."""
         self._records.stop()
 
     async def describe(self, name: TopicName) -> TopicDescription:
@@ -74,29 +73,83 @@ class Leaders:
         """Return the log of an internal topic, which another client may have made partitioned."""
         return name.with_partition(0) if (await self._cached(name)).partitions else name
 
-    async def leader_of(self, name: TopicName) -> BrokerRegistration | None:
-        """Return the leader of a partition or plain topic, which need not exist."""
-        if self._locator.registry.get(name.full) is not None:
+    async def leader_of(self, name: TopicName, *, probe: bool = True) -> BrokerRegistration | None:
+        """Return the leader of a partition or plain topic, which need not exist.
+
+        Kafka's clients cannot report a dead leader, so by default another broker is probed before
+        it is named. A caller that uses `report_unreachable` can turn that off.
+        """
+        registry, ownership = self._locator.registry, self._ownership
+        if registry.get(name.full) is not None or registry.is_taking_over(name.full):
             return self._locator.membership.me()
-        if (owner := (await self._cached(name)).owner) is not None:
-            alive = self._directory.get(owner.broker_id)
-            if alive is not None and alive.incarnation == owner.incarnation:
-                return alive
-        allowed = await self._placement.brokers_for(name.full)
-        serving = tuple(one for one in allowed if KAFKA in one.more_addresses)
-        return preferred(name.full, serving or allowed, common_level(self._directory.all()))
+        owner = ownership.registration_of((await self._cached(name)).owner)
+        leader = first = owner or await ownership.next_owner(name.full, KAFKA)
+        dead: list[str] = []
+        while leader is not None:
+            if self._is_me(leader) or not await ownership.refuses_connections(leader, probe=probe):
+                return leader
+            dead.append(leader.broker_id)
+            leader = await ownership.next_owner(name.full, KAFKA, dead)
+        return first
+
+    async def report_unreachable(
+        self, leader: BrokerRegistration, topics: Iterable[str]
+    ) -> dict[str, BrokerRegistration]:
+        """Probe a leader that did not respond, and return the topics that now have another one.
+
+        A leader that responds to the probe keeps its topics. This method raises no error.
+        """
+        moved: dict[str, BrokerRegistration] = {}
+        if self._is_me(leader):
+            return moved
+        if (result := await self._ownership.probe(leader)) is ProbeResult.ALIVE:
+            return moved
+        remaining = iter(topics)
+
+        async def work() -> None:
+            for topic in remaining:
+                with suppress(MagnetarError):
+                    found = await self._successor(TopicName.parse(topic), leader, result)
+                    if found is not None and found.incarnation != leader.incarnation:
+                        moved[topic] = found
+
+        await all_done(work() for _ in range(CONCURRENT_LOADS))
+        return moved
+
+    async def _successor(
+        self, name: TopicName, leader: BrokerRegistration, result: ProbeResult
+    ) -> BrokerRegistration | None:
+        if result is ProbeResult.REFUSED:
+            return await self.leader_of(name, probe=False)
+        # Silence alone does not make another broker take a topic, so it must be asked to.
+        found = await self._locator.lookup(
+            name, str(leader.address), create=True, must_exist=True, load=True, port=KAFKA
+        )
+        if found.here:
+            return self._locator.membership.me()
+        return next(
+            (x for x in self._directory.all() if str(x.address) == found.owner_address), None
+        )
 
     async def is_here(self, name: TopicName) -> bool:
+        """Return whether this broker is the leader."""
         leader = await self.leader_of(name)
-        return leader is not None and leader.broker_id == self._locator.membership.me().broker_id
+        return leader is not None and self._is_me(leader)
+
+    def _is_me(self, broker: BrokerRegistration) -> bool:
+        return broker.broker_id == self._locator.membership.me().broker_id
 
     async def open(self, name: TopicName) -> Topic:
-        """Return a partition or plain topic, loading it if necessary.
+        """Return a partition or plain topic, loading it or taking it over if necessary.
 
         Raises NotOwner unless this broker is its leader, or TopicNotFound.
         """
         if not await self.is_here(name):
             raise NotOwner(f"this broker is not the leader of {name.full}; refresh the metadata")
+        if self._locator.registry.get(name.full) is None:
+            owner = self._ownership.registration_of((await self._cached(name)).owner)
+            if owner is not None and not self._is_me(owner):
+                await self._locator.take_over(name.full, str(owner.address))
         return await self._locator.open(name, must_exist=True)
 
     async def open_hidden(self, name: TopicName) -> Topic:

@@ -51,8 +51,12 @@ class TopicLocator:
         create: bool,
         must_exist: bool,
         load: bool,
+        port: str = "",
     ) -> LookupResult:
-        """Return the broker that serves the topic. `Broker.lookup` describes the arguments."""
+        """Return the broker that serves the topic. `Broker.lookup` describes the arguments.
+
+        If the topic needs an owner, brokers that serve the protocol `port` are preferred.
+        """
         if not name.persistent:
             return await self.memory_topics.lookup(name, unreachable_address, create=create)
         address = self.membership.address
@@ -63,7 +67,9 @@ class TopicLocator:
             return LookupResult(
                 str(address), name.full, partitions=record.partitions, layout=record.layout
             )
-        decision = await self.ownership.for_lookup(name.full, record.owner, unreachable_address)
+        decision = await self.ownership.for_lookup(
+            name.full, record.owner, unreachable_address, port=port
+        )
         if decision.verdict is Verdict.HERE:
             if load or decision.former is not None:
                 await self.registry.obtain(name.full, decision)

@@ -8,14 +8,17 @@ itself, so that one client's bad network cannot move a topic. If the owner respo
 relays the client's streams to the owner. Otherwise the topic is taken over, by the broker that
 hashing selects among the others, so that they share the work. If that broker does not respond, this
 one takes the topic. Takeovers are rate-limited.
+
+Brokers report an unreachable owner in the same way, and `for_lookup` decides every takeover.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
@@ -79,6 +82,10 @@ class Decision:
 HERE = Decision(Verdict.HERE)
 DELEGATION_TIMEOUT_S: Final = 1.0
 """Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
+PROBE_KEPT_S: Final = 1.0
+"""How long `refuses_connections` reuses the result of a probe."""
+REFUSAL_TIMEOUT_S: Final = 0.3
+"""How long `refuses_connections` waits for a probe. A refusal takes one round trip."""
 
 Delegate = Callable[[BrokerRegistration, str, str], Awaitable[None]]
 """Asks a broker to take a topic over from the owner at the given address."""
@@ -161,9 +168,29 @@ class Ownership:
         self._placement = placement
         self._probe = probe
         self._probes: SharedCalls[str, ProbeResult] = SharedCalls()
+        self._last_probes: dict[str, tuple[ProbeResult, float]] = {}
+        """The result and time of the last probe of each registered broker, by incarnation."""
         self._limits = limits
         self._limiter = TakeoverLimiter(limits, clock)
         self.takeovers_total = 0
+
+    def registration_of(self, owner: Owner | None) -> BrokerRegistration | None:
+        """Return the owner's registration if the cached broker list has it. This does no I/O."""
+        if owner is None or (cached := self._directory.get(owner.broker_id)) is None:
+            return None
+        return cached if cached.incarnation == owner.incarnation else None
+
+    async def next_owner(
+        self, topic: str, port: str = "", without: Collection[str] = ()
+    ) -> BrokerRegistration | None:
+        """Return the broker that placement and hashing select for a topic that needs an owner.
+
+        Brokers that serve the protocol `port` are preferred. The ids in `without` are left out.
+        """
+        allowed = await self._placement.brokers_for(topic)
+        others = tuple(one for one in allowed if one.broker_id not in without)
+        serving = tuple(one for one in others if port in one.more_addresses)
+        return preferred(topic, serving or others, common_level(self._directory.all()))
 
     async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
         """Return the owner's registration, or None if that broker has stopped or registered anew.
@@ -171,8 +198,7 @@ class Ownership:
         An owner that is missing from the cached broker list is looked up in the metadata store,
         because the cache may lag.
         """
-        cached = self._directory.get(owner.broker_id)
-        if cached is not None and cached.incarnation == owner.incarnation:
+        if (cached := self.registration_of(owner)) is not None:
             return cached
         if owner.incarnation == self._ended_incarnation:
             return None
@@ -195,25 +221,31 @@ class Ownership:
         return HERE if alive is None else Decision(Verdict.ELSEWHERE, alive)
 
     async def for_lookup(
-        self, topic: str, owner: Owner | None, unreachable_address: str, *, delegated: bool = False
+        self,
+        topic: str,
+        owner: Owner | None,
+        unreachable_address: str,
+        *,
+        delegated: bool = False,
+        port: str = "",
     ) -> Decision:
         """Decide where a client that looks up the topic should go.
 
         `unreachable_address` is an address to which the client failed to connect, or "".
-        `delegated` is true if another broker asks this one to take the topic over.
+        `delegated` is true if another broker asks this one to take the topic over. For `port`, see
+        `next_owner`.
         """
         if owner is not None and self._is_me(owner):
             return HERE
         target = None if owner is None else await self.owner_alive(owner)
         owned = target is not None
         if target is None:
-            allowed = await self._placement.brokers_for(topic)
-            target = preferred(topic, allowed, common_level(self._directory.all()))
+            target = await self.next_owner(topic, port)
             if delegated or target is None or target.broker_id == self._me().broker_id:
                 return HERE
         if str(target.address) != unreachable_address:
             return Decision(Verdict.ELSEWHERE, target)
-        result = await self._probed(target)
+        result = await self.probe(target)
         if not owned:
             return HERE
         if result is ProbeResult.ALIVE:
@@ -222,32 +254,55 @@ class Ownership:
         fits = (
             result is ProbeResult.REFUSED or self._limits.probe_timeout_s < DELEGATION_TIMEOUT_S / 2
         )
-        if fits and not delegated and (successor := await self._hand_to_successor(topic, target)):
-            return Decision(Verdict.ELSEWHERE, successor)
+        if fits and not delegated and (taker := await self._hand_to_successor(topic, target, port)):
+            return Decision(Verdict.ELSEWHERE, taker)
         if not self._limiter.allow(topic):
             return Decision(Verdict.ELSEWHERE, target)
         return Decision(Verdict.HERE, None, owner, hold_back=result is ProbeResult.SILENT)
 
-    async def _probed(self, broker: BrokerRegistration) -> ProbeResult:
+    async def probe(self, broker: BrokerRegistration) -> ProbeResult:
+        """Probe a broker now. Concurrent callers share one probe."""
         probe = partial(self._probe.probe, broker.address, self._limits.probe_timeout_s)
-        return await self._probes.join(broker.incarnation, probe)
+        return self._remember(broker, await self._probes.join(broker.incarnation, probe))
+
+    async def refuses_connections(self, broker: BrokerRegistration, *, probe: bool) -> bool:
+        """Return whether nothing listens at another broker's address. A slow broker never refuses.
+
+        It probes at most once per `PROBE_KEPT_S`. If `probe` is false, it does so only to confirm
+        an earlier refusal.
+        """
+        result, at_s = self._last_probes.get(broker.incarnation, (ProbeResult.ALIVE, -math.inf))
+        is_old = self._clock.monotonic_s() - at_s >= PROBE_KEPT_S
+        if is_old and (probe or result is ProbeResult.REFUSED):
+            try:
+                async with asyncio.timeout(REFUSAL_TIMEOUT_S):
+                    result = await self.probe(broker)
+            except TimeoutError:
+                result = self._remember(broker, ProbeResult.SILENT)
+        return result is ProbeResult.REFUSED
+
+    def _remember(self, broker: BrokerRegistration, result: ProbeResult) -> ProbeResult:
+        if broker.incarnation not in self._last_probes:
+            for gone in self._last_probes.keys() - {x.incarnation for x in self._directory.all()}:
+                del self._last_probes[gone]
+        self._last_probes[broker.incarnation] = result, self._clock.monotonic_s()
+        return result
 
     async def _hand_to_successor(
-        self, topic: str, owner: BrokerRegistration
+        self, topic: str, owner: BrokerRegistration, port: str
     ) -> BrokerRegistration | None:
         """Ask the broker that hashing selects to take the topic, and return it if it does."""
         if len(self._directory.all()) <= 2:
             return None
-        allowed, now_s = await self._placement.brokers_for(topic), self._clock.monotonic_s()
+        now_s = self._clock.monotonic_s()
         skipped = {one: at_s for one, at_s in self._skipped_until_s.items() if now_s < at_s}
         self._skipped_until_s = skipped
-        others = tuple(one for one in allowed if one.broker_id not in (owner.broker_id, *skipped))
-        successor = preferred(topic, others, common_level(self._directory.all()))
+        successor = await self.next_owner(topic, port, (owner.broker_id, *skipped))
         if successor is None or successor.broker_id == self._me().broker_id:
             return None
         try:
             async with asyncio.timeout(DELEGATION_TIMEOUT_S):
-                if await self._probed(successor) is ProbeResult.REFUSED:
+                if await self.probe(successor) is ProbeResult.REFUSED:
                     raise ConnectionFailed("it refuses connections")
                 await self._delegate(successor, topic, str(owner.address))
         except NotOwner:

@@ -16,6 +16,7 @@ from typing import Final
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.cluster.leaders import Leaders
+from broker.cluster.owner_calls import call_owners
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.features.groups.api import Commit, MirroredOffset
 from broker.features.groups.coordinator import Coordinator
@@ -40,6 +41,8 @@ _log = logging.getLogger(__name__)
 
 
 class OffsetMirror:
+    """Sends the commits of this broker's coordinators, and receives those for its partitions."""
+
     def __init__(
         self,
         leaders: Leaders,
@@ -58,9 +61,11 @@ class OffsetMirror:
         self._due = asyncio.Event()
 
     def wake(self) -> None:
+        """Schedule a round of copying, which begins after `INTERVAL_S`."""
         self._due.set()
 
     async def run(self) -> None:
+        """Copy after each `wake`, and retry failed copies, until cancelled."""
         while True:
             await self._due.wait()
             await self._clock.sleep(INTERVAL_S)
@@ -88,26 +93,25 @@ class OffsetMirror:
 
     async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
         """Return the commits that were copied."""
-        by_leader: dict[BrokerRegistration, list[GroupCommit]] = {}
+        by_partition: dict[str, list[GroupCommit]] = {}
         for group, one in commits:
-            if leader := await self._leaders.leader_of(_sibling(topic, one.partition)):
-                by_leader.setdefault(leader, []).append((group, one))
-        copied: list[GroupCommit] = []
+            by_partition.setdefault(_sibling(topic, one.partition).full, []).append((group, one))
+        copied: dict[GroupCommit, None] = {}
 
-        async def copy_to(leader: BrokerRegistration, own: list[GroupCommit]) -> None:
-            is_here = leader.broker_id == self._broker_id
-            receive: Receive = self.receive if is_here else partial(self._send, leader)
-            try:
-                for start in range(0, len(own), OFFSETS_PER_CALL):
-                    some = own[start : start + OFFSETS_PER_CALL]
-                    async with asyncio.timeout(2 * TIMEOUT_S):
-                        done = await receive([_mirrored(topic, *one) for one in some])
-                    copied.extend(some[index] for index in done)
-            except (MagnetarError, TimeoutError) as error:
-                _log.info("%s got no copies of committed offsets: %r", leader.broker_id, error)
+        async def copy_to(owner: BrokerRegistration, partitions: list[str]) -> None:
+            is_here = owner.broker_id == self._broker_id
+            receive: Receive = self.receive if is_here else partial(self._send, owner)
+            own = [one for name in partitions for one in by_partition[name] if one not in copied]
+            for start in range(0, len(own), OFFSETS_PER_CALL):
+                some = own[start : start + OFFSETS_PER_CALL]
+                async with asyncio.timeout(2 * TIMEOUT_S):
+                    done = await receive([_mirrored(topic, *one) for one in some])
+                copied.update((some[index], None) for index in done)
 
-        await all_done(copy_to(*pair) for pair in by_leader.items())
-        return copied
+        failures = await call_owners(self._leaders, by_partition, copy_to)
+        for error in dict.fromkeys(failures.values()):
+            _log.info("%s: some committed offsets were not copied: %s", topic, error)
+        return [*copied]
 
     async def receive(self, offsets: Sequence[MirroredOffset]) -> Sequence[int]:
         """Store copies in this broker's partitions, and return the indexes of those done."""

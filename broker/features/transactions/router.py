@@ -12,15 +12,18 @@ from broker.api.internal_topics import GROUP_TOPICS
 from broker.api.requests import SYSTEM
 from broker.api.transactions import Status
 from broker.cluster.leaders import Leaders
+from broker.cluster.owner_calls import call_owners
 from broker.features.transactions.api import Action, Step, StepResult
 from broker.features.transactions.feature import Transactions
 from magnetar.concurrency.together import all_done
-from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from magnetar.errors import MagnetarError, OperationTimeout
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 
 TIMEOUT_S: Final = 5.0
 """The time for a step at one topic. A coordinator's step, which includes others, has twice that."""
+TAKEOVER_S: Final = 2.0
+"""The additional time for replacing an owner that has not responded."""
 MAX_CONCURRENT: Final = 128
 
 Results = dict[str, StepResult | MagnetarError]
@@ -31,6 +34,8 @@ SendStep = Callable[
 
 
 class TransactionRouter:
+    """Sends and receives the steps of transactions. Callers retry the topics that failed."""
+
     def __init__(self, leaders: Leaders, send: SendStep, broker_id: str) -> None:
         self._leaders = leaders
         self._send = send
@@ -39,33 +44,18 @@ class TransactionRouter:
     async def route(self, step: Step, topics: Sequence[str]) -> Results:
         """Apply a step at each of the topics, with one request per broker."""
         results = _timeouts(topics)
-        with acting_as(SYSTEM), suppress(TimeoutError):
-            async with asyncio.timeout(_timeout_s(step) + 1):
-                by_leader: dict[BrokerRegistration, list[str]] = {}
-                for topic in results:
-                    try:
-                        by_leader.setdefault(await self._leader_of(topic), []).append(topic)
-                    except MagnetarError as error:
-                        results[topic] = error
-                await all_done(self._call(*pair, step, results) for pair in by_leader.items())
-        return results
 
-    async def _leader_of(self, topic: str) -> BrokerRegistration:
-        if (leader := await self._leaders.leader_of(TopicName.parse(topic))) is None:
-            raise ConnectionFailed(f"no broker can serve {topic} now; try again")
-        return leader
-
-    async def _call(
-        self, leader: BrokerRegistration, topics: list[str], step: Step, results: Results
-    ) -> None:
-        try:
-            if leader.broker_id == self._broker_id:
-                results |= await self.receive(step, topics)
+        async def call(owner: BrokerRegistration, own: list[str]) -> None:
+            if owner.broker_id == self._broker_id:
+                results.update(await self.receive(step, own))
             else:
-                results |= await self._send(leader, step, topics)
-        except MagnetarError as error:  # it says nothing about the topics themselves
-            failure = ConnectionFailed(f"broker {leader.broker_id} did not respond: {error}")
-            results |= dict.fromkeys(topics, failure)
+                async with asyncio.timeout(_timeout_s(step) + 1):
+                    results.update(await self._send(owner, step, own))
+
+        with acting_as(SYSTEM), suppress(TimeoutError):
+            async with asyncio.timeout(_timeout_s(step) + 1 + TAKEOVER_S):
+                results.update(await call_owners(self._leaders, [*results], call))
+        return results
 
     async def receive(self, step: Step, topics: Sequence[str]) -> Results:
         """Apply a step at topics of this broker."""

@@ -1,0 +1,60 @@
+"""Calls the owners of several topics with one request per broker, and replaces a dead owner."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+
+from broker.cluster.leaders import Leaders
+from magnetar.concurrency.together import all_done
+from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
+from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
+
+Call = Callable[[BrokerRegistration, list[str]], Awaitable[None]]
+"""Sends a request for some topics to their owner, which may be this broker."""
+
+
+async def call_owners(
+    leaders: Leaders, topics: Iterable[str], call: Call
+) -> dict[str, MagnetarError]:
+    """Run `call` once per owner, concurrently. Return an error for each topic that it missed.
+
+    `call` needs its own timeout, and must be safe to repeat. If it gets no response, the owner is
+    reported as unreachable, and it runs once more for the topics that then have another owner.
+    """
+    failures: dict[str, MagnetarError] = {}
+
+    async def call_each(owners: Mapping[str, BrokerRegistration], *, is_retry: bool) -> None:
+        by_owner: dict[BrokerRegistration, list[str]] = {}
+        for topic, owner in owners.items():
+            by_owner.setdefault(owner, []).append(topic)
+            failures.pop(topic, None)
+        await all_done(call_one(*pair, is_retry) for pair in by_owner.items())
+
+    async def call_one(owner: BrokerRegistration, own: list[str], is_retry: bool) -> None:
+        try:
+            await call(owner, own)
+        except (MagnetarError, TimeoutError) as error:  # it says nothing about the topics
+            reason = str(error) or "it did not respond in time"
+            failure = ConnectionFailed(f"the call to broker {owner.broker_id} failed: {reason}")
+            failures.update(dict.fromkeys(own, failure))
+            if not is_retry and _is_unanswered(error):
+                await call_each(await leaders.report_unreachable(owner, own), is_retry=True)
+
+    found: dict[str, BrokerRegistration] = {}
+    for topic in topics:
+        try:
+            if leader := await leaders.leader_of(TopicName.parse(topic), probe=False):
+                found[topic] = leader
+            else:
+                failures[topic] = ConnectionFailed(f"no broker can serve {topic} now; try again")
+        except MagnetarError as error:
+            failures[topic] = error
+    await call_each(found, is_retry=False)
+    return failures
+
+
+def _is_unanswered(error: Exception) -> bool:
+    if isinstance(error, ConnectionFailed | OperationTimeout):
+        return not error.from_broker
+    return isinstance(error, TimeoutError)
