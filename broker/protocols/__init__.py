@@ -13,5 +13,6 @@ port is given.
 - `rocketmq`: RocketMQ 5's gRPC protocol.
 - `tcp_port`: the port that a handler listens on, and what its connections share.
 - `credentials`: the identity of a connection, which its client can renew.
+- `varint`: the variable-length integers of Kafka and MQTT.
 - `grpc_tls`: TLS for the handlers that serve gRPC.
 """

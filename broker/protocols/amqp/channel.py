@@ -17,6 +17,8 @@ from magnetar.errors import InvalidArgument, MagnetarError
 
 
 class Channel:
+    """One AMQP channel. It passes each method to its declarations, publishing or consuming."""
+
     def __init__(self, client: Client, number: int) -> None:
         self._client = client
         self._number = number
@@ -55,6 +57,7 @@ class Channel:
         }
 
     def handle(self, method: Method, values: list[Any]) -> Awaitable[None]:
+        """Return the work for a method. Raises Refusal if the method is not allowed here."""
         if self.publishing.incoming is not None:
             raise Refusal(Code.UNEXPECTED_FRAME, f"expected content, not {method.name}")
         if (handler := self._handlers.get(method)) is None:
@@ -79,6 +82,7 @@ class Channel:
         await self.consuming.finish()
 
     def close(self) -> None:
+        """Drop the open transaction and the consumers, and requeue their messages. Do not wait."""
         self.is_closing = True
         self.publishing.close()
         self.consuming.close()

@@ -59,6 +59,7 @@ class Client:
         self._outgoing = WriteBuffer(self._send)
 
     def supports(self, capability: str) -> bool:
+        """Return whether the client has announced this capability in its handshake."""
         found = self.client_properties.get("capabilities")
         return isinstance(found, dict) and found.get(capability) is True
 
@@ -76,6 +77,7 @@ class Client:
             self._outgoing.write(part)
 
     def flush(self) -> None:
+        """Send the written frames now."""
         self._outgoing.flush()
 
     def _send(self, data: bytes) -> None:
@@ -83,9 +85,11 @@ class Client:
             self._transport.write(data)
 
     def send(self, channel: int, method: Method, *values: Any) -> None:
+        """Write a method frame. `values` are the method's fields, in their order."""
         self.write(method_frame(channel, method, *values))
 
     def send_message(self, channel: int, message: Message, method: Method, *values: Any) -> None:
+        """Write a method frame, followed by the message's header and body frames."""
         self.write(
             method_frame(channel, method, *values),
             *content_frames(channel, message, self.max_frame_bytes),

@@ -29,14 +29,14 @@ FRAMES_PER_TURN: Final = 768
 CLOSE_TIMEOUT_S: Final = 3.0
 """The time for a client to confirm a close, and for the frames of one that has disconnected."""
 MISSED_HEARTBEATS: Final = 4
-"""In halves of the heartbeat timeout."""
+"""How many intervals, each half the heartbeat timeout, a client may be silent."""
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
 
 
 class _Disconnected(Exception):
-    """The socket has ended, and its frames are handled."""
+    """The connection has ended, and no frame is left to handle."""
 
 
 class AmqpConnection(asyncio.Protocol):
@@ -73,24 +73,29 @@ class AmqpConnection(asyncio.Protocol):
         self._client.is_write_paused = True
 
     def resume_writing(self) -> None:
+        """Give the consumers credit again, because the socket has room."""
         self._client.is_write_paused = False
         self._client.changed.wake()
         for channel in self._channels.values():
             channel.consuming.offer()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Allow `CLOSE_TIMEOUT_S` for handling the frames that have already arrived."""
         self._is_lost = self._client.is_write_paused = True
         self._client.changed.wake()
         self._interrupt_after(CLOSE_TIMEOUT_S)
 
     @property
     def streams(self) -> int:
+        """The number of consumers on all channels."""
         return sum(len(one.consuming.consumers) for one in self._channels.values())
 
     def close(self) -> None:
+        """Begin the closing handshake, because the broker is stopping."""
         self._fail(Refusal(Code.CONNECTION_FORCED, "the broker is stopping; use another one"))
 
     def abort(self) -> None:
+        """Drop the socket without the closing handshake."""
         self._task.cancel()
         self._transport.abort()
 
@@ -221,7 +226,7 @@ class AmqpConnection(asyncio.Protocol):
         while len(received) <= (end := FRAME_HEADER.size + size):
             await self._more(end + 1)
         if received[end] != methods.FRAME_END[0]:
-            raise Refusal(Code.FRAME_ERROR, "a frame does not end where its header says")
+            raise Refusal(Code.FRAME_ERROR, "invalid frame: no frame-end byte follows its payload")
         payload = bytes(received[FRAME_HEADER.size : end])
         del received[: end + 1]
         return kind, channel, payload

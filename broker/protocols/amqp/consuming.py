@@ -36,7 +36,7 @@ consumers to follow. It asks for that with `global` only if the server calls its
 
 
 class Consumer:
-    """A `Sink` of a queue, and a `RevocableSession` whose permission is checked again."""
+    """One consumer of a channel. It is a queue's `Sink`, and a `RevocableSession`."""
 
     def __init__(
         self, channel: Consuming, tag: str, receiver: Receiver, prefetch: int, no_ack: bool
@@ -60,9 +60,11 @@ class Consumer:
         return max(room, 0)
 
     def credit(self) -> int:
+        """Return the room under both prefetch limits, or 0 while the socket is full."""
         return 0 if self._channel.client.is_write_paused else self._room()
 
     def deliver(self, message: Message, held: Held) -> bool:
+        """Send a message to the client, or return False if a prefetch limit is reached."""
         if not self._room():
             return False
         channel = self._channel
@@ -72,9 +74,11 @@ class Consumer:
         return True
 
     def cancelled(self, error: MagnetarError) -> None:
+        """Handle the end of the consumer at the queue, such as by the queue's deletion."""
         self._channel.cancelled(self, error)
 
     def end(self, error: MagnetarError) -> None:
+        """Fail the channel, because the consumer is no longer authorized."""
         self._channel.fail(error)
 
 
@@ -84,6 +88,8 @@ class _Delivery(NamedTuple):
 
 
 class Consuming:
+    """Handles a channel's methods for consuming and acknowledging."""
+
     def __init__(
         self,
         client: Client,
@@ -109,15 +115,18 @@ class Consuming:
         self._is_closed = False
 
     def offer(self, consumers: Iterable[Consumer] | None = None) -> None:
+        """Update the credit of these consumers, or of all, at their queues' owners."""
         for one in self.consumers.values() if consumers is None else consumers:
             one.receiver.offer(one.number)
 
     async def flow(self, is_active: bool) -> None:
+        """Handle `channel.flow`. Pausing a channel is refused."""
         if not is_active:
             raise Refusal(Code.NOT_IMPLEMENTED, "active=false is not supported; use basic.qos")
         self.client.send(self.number, Method.CHANNEL_FLOW_OK, True)
 
     async def qos(self, size_bytes: int, count: int, is_global: bool) -> None:
+        """Set the prefetch limit of the whole channel, or that of each new consumer."""
         if size_bytes:
             raise Refusal(Code.NOT_IMPLEMENTED, "prefetch_size is not supported; set it to 0")
         if is_global:
@@ -150,6 +159,7 @@ class Consuming:
         no_wait: bool,
         arguments: bytes,
     ) -> None:
+        """Attach a consumer to a queue. An empty tag is replaced by a generated one."""
         client = self.client
         tag = tag or client.requests.new_queue_name("amq.ctag-")
         if tag in self.consumers:
@@ -213,11 +223,13 @@ class Consuming:
                 await consumer.receiver.cancel(consumer.number, is_leaving=is_leaving)
 
     async def cancel(self, tag: str, no_wait: bool) -> None:
+        """Stop a consumer. Its unacknowledged messages stay with the channel."""
         await self._cancel(tag)
         if not no_wait:
             self.client.send(self.number, Method.BASIC_CANCEL_OK, tag)
 
     def cancelled(self, consumer: Consumer, error: MagnetarError) -> None:
+        """Remove a consumer that the broker ended, and notify the client or fail the channel."""
         if consumer.closed or self._remove(consumer.tag) is None:
             return
         if isinstance(error, AlreadyClosed | InvalidArgument):
@@ -242,6 +254,7 @@ class Consuming:
                 self._notify_cancelled(tag)
 
     async def get(self, _: int, queue: str, no_ack: bool) -> None:
+        """Send a queue's next message, if any, once the channel's own publishes are stored."""
         await self._publishing.stored()
         receiver = await self._receiver(queue)
         async with self.client.requests.in_time():
@@ -259,7 +272,7 @@ class Consuming:
     # --- outcomes
 
     def track(self, held: Held, consumer: Consumer | None, *, no_ack: bool) -> int:
-        """Return the tag of a new delivery."""
+        """Return the tag of a new delivery. With `no_ack`, acknowledge its message at once."""
         self._last_tag += 1
         if no_ack:
             held.settle(Outcome.ACKNOWLEDGE)
@@ -271,15 +284,18 @@ class Consuming:
         return self._last_tag
 
     async def ack(self, tag: int, multiple: bool) -> None:
+        """Acknowledge a delivery. `multiple` includes the earlier ones, or all if `tag` is 0."""
         self._answered(tag, multiple, Outcome.ACKNOWLEDGE)
 
     async def nack(self, tag: int, multiple: bool, requeue: bool) -> None:
+        """Requeue or reject the deliveries that `ack` would select."""
         self._answered(tag, multiple, Outcome.REQUEUE if requeue else Outcome.REJECT)
 
     async def reject(self, tag: int, requeue: bool) -> None:
         await self.nack(tag, False, requeue)
 
     async def recover(self, requeue: bool, *, responds: bool = True) -> None:
+        """Requeue all unacknowledged deliveries of the channel."""
         if not requeue:
             raise Refusal(Code.NOT_IMPLEMENTED, "requeue=false is not supported; set it to true")
         deliveries, self._deliveries = self._deliveries, {}
@@ -318,13 +334,14 @@ class Consuming:
                 await receiver.settled()
 
     async def commit(self) -> None:
+        """Apply the transaction's outcomes, and wait until they are durable."""
         assert self.transaction is not None
         self._settle(self.transaction)
         self.transaction.clear()
         await self._settled()
 
     def roll_back(self) -> None:
-        """The messages stay with the channel, unacknowledged."""
+        """Drop the transaction's outcomes. Their messages stay unacknowledged on the channel."""
         if self.transaction:
             returned = {tag: delivery for tag, delivery, _ in self.transaction}
             self._deliveries = dict(sorted((self._deliveries | returned).items()))
@@ -340,6 +357,7 @@ class Consuming:
         await self._settled()
 
     def close(self) -> None:
+        """Remove the consumers and requeue all unacknowledged messages, without waiting."""
         self._is_closed = True
         for tag in [*self.consumers]:
             if (consumer := self._remove(tag)) is not None:

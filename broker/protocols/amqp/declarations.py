@@ -13,7 +13,10 @@ from magnetar.errors import ResourceNotFound
 
 
 class Declarations:
-    """A response that counts messages includes those that the channel has published before."""
+    """Handles a channel's methods for exchanges, queues and bindings.
+
+    A response that counts messages includes those that the channel has published before.
+    """
 
     def __init__(self, client: Client, number: int, publishing: Publishing) -> None:
         self._client = client
@@ -28,7 +31,7 @@ class Declarations:
             self._client.send(self._number, method, *values)
 
     def queue_name(self, given: str) -> str:
-        """An empty name stands for the last queue that the channel has declared."""
+        """Return the given name or, if it is empty, that of the channel's last declared queue."""
         if not (name := given or self._last_queue):
             raise ResourceNotFound("no previously declared queue; name one")
         return name
@@ -45,6 +48,7 @@ class Declarations:
         no_wait: bool,
         arguments: bytes,
     ) -> None:
+        """Create an exchange or, if `passive`, only check that it exists."""
         if passive:
             await self._requests.exchange(*self._caller, name)
         else:
@@ -80,6 +84,7 @@ class Declarations:
         no_wait: bool,
         arguments: bytes,
     ) -> None:
+        """Create a queue or, if `passive`, only count it. An empty name asks for a new one."""
         await self._publishing.stored()
         connection = self._client.connection_id
         if given == REPLY_TO:
@@ -98,6 +103,7 @@ class Declarations:
         self._respond(no_wait, Method.QUEUE_DECLARE_OK, name, counts.messages, counts.consumers)
 
     async def declare(self, wanted: Queue, *, is_generated: bool) -> QueueCounts:
+        """Create a queue without responding. An exclusive one ends with the connection."""
         if wanted.holder:  # first, because a request that fails may still take effect
             self._client.hold(wanted.name)
         return await self._requests.declare_queue(*self._caller, wanted, is_generated=is_generated)
@@ -112,6 +118,7 @@ class Declarations:
     async def bind_queue(
         self, _: int, queue: str, exchange: str, key: str, no_wait: bool, arguments: bytes
     ) -> None:
+        """Bind a queue. If `queue` and `key` are empty, both mean the last declared queue."""
         await self._bind(queue, exchange, key, arguments, remove=False)
         self._respond(no_wait, Method.QUEUE_BIND_OK)
 
@@ -122,6 +129,7 @@ class Declarations:
         self._respond(False, Method.QUEUE_UNBIND_OK)
 
     async def purge_queue(self, _: int, queue: str, no_wait: bool) -> None:
+        """Delete the messages that no consumer holds, and respond with their number."""
         await self._publishing.stored()
         name, connection = self.queue_name(queue), self._client.connection_id
         purged = await self._requests.purge(*self._caller, name, connection)

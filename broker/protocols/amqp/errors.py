@@ -12,6 +12,8 @@ from magnetar import errors
 
 
 class Code(IntEnum):
+    """A reply code of AMQP."""
+
     NO_ROUTE = 312
     CONNECTION_FORCED = 320
     ACCESS_REFUSED = 403
@@ -30,6 +32,7 @@ class Code(IntEnum):
 
     @property
     def closes_connection(self) -> bool:
+        """Whether an error with this code closes the connection, and not only its channel."""
         return not 400 <= self < 500
 
 

@@ -13,6 +13,8 @@ from metadata.brokers import AMQP
 
 
 class AmqpHandler(TcpHandler):
+    """Listens on the AMQP port, and creates an `AmqpConnection` per client."""
+
     protocol = AMQP
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:

@@ -32,6 +32,7 @@ CAPABILITIES: Final = (
 async def shake_hands(
     client: Client, cluster_id: str, expect: Callable[[Method], Awaitable[list[Any]]]
 ) -> None:
+    """Log the client in, agree on limits and open its virtual host. `expect` reads one method."""
     properties = {
         "product": "Magnetar",
         "version": __version__,
@@ -72,6 +73,7 @@ async def shake_hands(
 
 
 async def update_secret(client: Client, secret: bytes) -> None:
+    """Renew the connection's credentials with a new password or token."""
     header = password_header(client.user, secret.decode(errors="replace"))
     await client.credentials.log_in(header, again=True)
     client.send(0, Method.CONNECTION_UPDATE_SECRET_OK)

@@ -107,7 +107,7 @@ _BY_PREFIX: Final = {one.prefix: one for one in Method}
 
 
 def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
-    """Raises InvalidFrame, or Refusal for an unknown method."""
+    """Return a method and its fields. Raises InvalidFrame, or Refusal for an unknown method."""
     if (method := _BY_PREFIX.get(payload[:4])) is None:
         raise Refusal(Code.NOT_IMPLEMENTED, f"unknown method {payload[:4].hex()}")
     at, bit, values = 4, 0, list[Any]()
@@ -136,6 +136,7 @@ def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
 
 
 def method_frame(channel: int, method: Method, *values: Any) -> bytes:
+    """Encode a method with its fields. A number that is too large becomes its field's maximum."""
     payload, bit = bytearray(method.prefix), 0
     for kind, value in zip(method.fields, values, strict=True):
         if kind == "b":
@@ -161,6 +162,7 @@ def decode_content_header(payload: bytes) -> tuple[int, bytes]:
 
 
 def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list[bytes]:
+    """Return the parts of a message's header frame and body frames."""
     body, step = message.body, max_frame_bytes - FRAME_OVERHEAD_BYTES
     header = _CONTENT.pack(_BASIC, 0, len(body)) + message.properties.encoded
     parts = [frame(HEADER, channel, header)]

@@ -23,7 +23,7 @@ from magnetar.errors import InvalidArgument, MagnetarError
 BLOCKED_AFTER_S: Final = 2.0
 """How long a publisher waits before it is told that it is blocked."""
 OUTCOME_BYTES: Final = 100
-"""What a message counts as while its confirm waits for an earlier message."""
+"""What a stored message adds to `pending_bytes` while its confirm waits for an earlier one."""
 PERMITTED_S: Final = 1.0
 MAX_PERMITTED: Final = 1_000
 _REPLY_TO: Final = REPLY_TO.encode()
@@ -40,6 +40,8 @@ class _Incoming:
 
 
 class Publishing:
+    """Handles a channel's publishes, from their first frame to their confirms."""
+
     def __init__(self, client: Client, number: int, fail: Callable[[MagnetarError], None]) -> None:
         self._client = client
         self._number = number
@@ -61,12 +63,15 @@ class Publishing:
 
     @property
     def confirms(self) -> bool:
+        """Whether the channel is in confirm mode."""
         return self._first_tag is not None
 
     def select_confirms(self) -> None:
+        """Enter confirm mode, in which the next message has tag 1. A second call does nothing."""
         self._first_tag = self._first_tag or self._published + 1
 
     def close(self) -> None:
+        """Drop the incomplete message and the open transaction, and send no more confirms."""
         self._is_closed, self.incoming = True, None
         self._client.waits_until_stored.pop(self._number, None)
         self.roll_back()
@@ -76,11 +81,13 @@ class Publishing:
     async def begin(
         self, _: int, exchange: str, key: str, mandatory: bool, immediate: bool
     ) -> None:
+        """Handle `basic.publish`. The message follows in content frames."""
         if immediate:
             raise Refusal(Code.NOT_IMPLEMENTED, "immediate=true")  # clients compare this text
         self.incoming = _Incoming(exchange, key, mandatory)
 
     async def content(self, kind: int, payload: bytes) -> None:
+        """Add a header or body frame. A complete message is published or joins the transaction."""
         incoming = self.incoming
         if incoming is None or kind != (HEADER if incoming.properties is None else BODY):
             raise Refusal(Code.UNEXPECTED_FRAME, f"unexpected frame of type {kind}")
@@ -93,7 +100,7 @@ class Publishing:
             incoming.parts += filter(None, [payload])
             incoming.missing_bytes -= len(payload)
             if incoming.missing_bytes < 0:
-                raise Refusal(Code.FRAME_ERROR, "the body is longer than its header says")
+                raise Refusal(Code.FRAME_ERROR, "the body exceeds the size in its content header")
         if not incoming.missing_bytes:
             self.incoming, body = None, b"".join(incoming.parts)
             message = Message(incoming.exchange, incoming.routing_key, incoming.properties, body)
@@ -242,6 +249,7 @@ class Publishing:
             raise Refusal(Code.PRECONDITION_FAILED, f"partial tx completion: {self._failure}")
 
     def roll_back(self) -> None:
+        """Drop the transaction's messages."""
         self._buffer(-self._buffered_bytes)
         if self.transaction is not None:
             self.transaction.clear()

@@ -30,6 +30,8 @@ NEVER: Final = 0x7FFF
 
 
 class Api(NamedTuple):
+    """One of Kafka's APIs: its key, its supported versions, and the types of its messages."""
+
     key: int
     min_version: int
     max_version: int
@@ -106,6 +108,8 @@ APIS: Final = {
 
 
 class Header(NamedTuple):
+    """The header of a request."""
+
     api: Api
     version: int
     correlation_id: int
@@ -113,6 +117,7 @@ class Header(NamedTuple):
 
     @property
     def is_flexible(self) -> bool:
+        """Whether this version has varint lengths and tagged fields."""
         return self.version >= self.api.flexible_from
 
 
@@ -134,11 +139,12 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
         if header.is_flexible:
             reader.skip_tags()
     except (IndexError, struct.error):
-        raise InvalidFrame("invalid request: its header is cut off") from None
+        raise InvalidFrame("invalid request: its header is truncated") from None
     return header, decode(api.request, version, header.is_flexible, reader)
 
 
 def response_frame(header: Header, response: object) -> bytes:
+    """Encode the response to the request with this header, including its size."""
     has_tags = header.is_flexible and header.api is not API_VERSIONS
     parts: Parts = [b"", SIZE.pack(header.correlation_id), b"\0" * has_tags]
     encode(response, header.version, header.is_flexible, parts)

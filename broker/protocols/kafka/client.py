@@ -47,6 +47,8 @@ def is_visible(name: TopicName) -> bool:
 
 
 class Client:
+    """The state that the request handlers of one connection share."""
+
     def __init__(self, context: HandlerContext, address: Address, certificate: bytes) -> None:
         self.context = context
         self.broker = context.broker
@@ -80,12 +82,15 @@ class Client:
         ).base.local
 
     async def coordinator(self, group: str) -> Coordinator:
+        """Authorize the use of a group, and return its coordinator, which must be this broker."""
         return await self.requests.coordinator(self.principal, self.namespace, group)
 
     def audited(self, action: str) -> AbstractContextManager[None]:
+        """Return a context that writes an action on this namespace to the audit log."""
         return audited(self.principal, f"{action} of {self.namespace}", "")
 
     async def describe(self, local: str) -> TopicDescription:
+        """Describe a topic of this connection's namespace. Raises TopicNotFound."""
         return await self.requests.describe(self.principal, self.name_of(local))
 
     async def existing(self, names: Iterable[str]) -> dict[str, TopicDescription]:
@@ -109,6 +114,7 @@ class Client:
     def administration(
         self, operation: str, name: TopicName, audit: str = ""
     ) -> AbstractAsyncContextManager[AdministrationApi]:
+        """Return a context that authorizes an admin operation, and logs `audit` if it is given."""
         entry = AuditEntry(audit) if audit else None
         return self.context.administration.request(
             self.principal, operation, Resource.of(name), audit=entry
@@ -121,6 +127,7 @@ class Client:
         task.add_done_callback(self._tasks.discard)
 
     def closed(self) -> None:
+        """Cancel all tasks, because the connection has ended."""
         for task in self._tasks:
             task.cancel()
 

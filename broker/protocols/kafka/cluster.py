@@ -48,11 +48,16 @@ def nodes_of(brokers: Iterable[BrokerRegistration]) -> dict[str, Node]:
 
 
 class Cluster:
+    """Handles Metadata and FindCoordinator."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def metadata(self, request: MetadataRequest) -> MetadataResponse:
-        """Raises an error, which closes the connection, if it cannot list the topics."""
+        """Describe the brokers and the wanted topics, creating missing ones if that is allowed.
+
+        If it cannot list the topics, it raises the error, which closes the connection.
+        """
         client, wanted = self._client, request.topics
         client.requests.check_serving()
         if wanted is None or (not wanted and client.header.version == 0):
@@ -108,6 +113,7 @@ class Cluster:
         return await self._client.describe(name)
 
     async def find_coordinator(self, request: FindCoordinatorRequest) -> FindCoordinatorResponse:
+        """Name the broker that coordinates each group or transactional id."""
         keys = request.keys if self._client.header.version >= 4 else [request.key]
         found = [await self._coordinator(key, request.key_type) for key in keys]
         one = found[0] if found else FoundCoordinator()
@@ -121,11 +127,17 @@ class Cluster:
         requests = client.requests if is_group else client.broker.transactions
         try:
             if key_type not in (GROUP_KEY, TRANSACTION_KEY):
-                raise Refusal(Code.INVALID_REQUEST, f"unsupported kind of coordinator {key_type}")
+                raise Refusal(
+                    Code.INVALID_REQUEST,
+                    f"unsupported coordinator type {key_type}; use 0 (group) or 1 (transaction)",
+                )
             leader = await requests.find_coordinator(client.principal, client.namespace, key)
             node = nodes_of(client.broker.directory.all()).get(leader.broker_id if leader else "")
             if node is None:
-                raise ConnectionFailed("the coordinator has no --kafka-port")
+                raise ConnectionFailed(
+                    "the coordinator is not available to Kafka's clients; try again, or start all"
+                    " brokers with --kafka-port"
+                )
         except FAILURES as error:
             code, message = described(
                 error, errors.FINDING if is_group else errors.FINDING_TRANSACTIONS

@@ -16,6 +16,7 @@ from operator import attrgetter
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
+from broker.protocols.varint import varint
 from magnetar.errors import InvalidFrame
 
 MAX_ITEMS: Final = 200_000
@@ -41,6 +42,8 @@ class Fixed:
 
 @dataclass(frozen=True)
 class Versions:
+    """The first and the last version of a message that have a field."""
+
     first: int = 0
     last: int = 0x7FFF
 
@@ -70,6 +73,7 @@ class Reader:
         return layout.unpack_from(self.data, self.at - layout.size)
 
     def varint(self) -> int:
+        """Read an unsigned varint. Raises InvalidFrame if it has more than five bytes."""
         value = 0
         for shift in (0, 7, 14, 21, 28):
             byte = self.data[self.at]
@@ -80,12 +84,14 @@ class Reader:
         raise InvalidFrame("invalid message: a varint has more than five bytes")
 
     def skip(self, size_bytes: int) -> slice:
+        """Move past this many bytes, and return their slice of `data`."""
         if size_bytes > len(self.data) - self.at:
             raise IndexError
         self.at += size_bytes
         return slice(self.at - size_bytes, self.at)
 
     def items(self, count: int) -> range:
+        """Return `range(count)` for an array. Raises InvalidFrame if it has too many items."""
         self.items_left -= count
         if self.items_left < 0 or count > len(self.data) - self.at:
             raise InvalidFrame(
@@ -95,6 +101,7 @@ class Reader:
         return range(count)
 
     def skip_tags(self) -> None:
+        """Move past the tagged fields that end a structure in a flexible version."""
         if count := self.varint():
             for _ in self.items(count):
                 self.varint()
@@ -114,22 +121,15 @@ def decode(kind: type[Message], version: int, flexible: bool, reader: Reader) ->
     try:
         message: Message = _codec(kind, version, flexible).read(reader)
     except (IndexError, struct.error, UnicodeDecodeError) as error:
-        raise InvalidFrame(f"invalid {kind.__name__}: it is cut off, or not UTF-8") from error
+        raise InvalidFrame(
+            f"invalid {kind.__name__}: it is truncated, or a string is not UTF-8"
+        ) from error
     return message
 
 
 def encode(message: object, version: int, flexible: bool, parts: Parts) -> None:
     """Append the bytes of a message to `parts`."""
     _codec(type(message), version, flexible).write(message, parts)
-
-
-def varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value > 0x7F:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
 
 
 def _new_codec(kind: Any, version: int, flexible: bool) -> _Codec:
@@ -174,7 +174,10 @@ def _text(flexible: bool, is_nullable: bool) -> _Codec:
 
     def read(data: Reader) -> str | None:
         if (size := read_length(data)) > MAX_TEXT_BYTES:
-            raise InvalidFrame(f"invalid message: a text has more than {MAX_TEXT_BYTES:,} bytes")
+            raise InvalidFrame(
+                f"invalid message: a string field has {size:,} bytes; the limit is"
+                f" {MAX_TEXT_BYTES:,}"
+            )
         if size < 0:
             return None if is_nullable else ""
         return data.data[data.skip(size)].decode()

@@ -27,10 +27,13 @@ CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
 
 
 class Commits:
+    """Handles OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def commit(self, request: wire.OffsetCommitRequest) -> wire.OffsetCommitResponse:
+        """Store a group's offsets. An invalid partition fails alone."""
         results = _results(request)
         try:
             coordinator = await self._client.coordinator(request.group)
@@ -41,6 +44,7 @@ class Commits:
         return wire.OffsetCommitResponse(topics=results)
 
     async def commit_in_transaction(self, request: TxnOffsetCommitRequest) -> PartitionsResponse:
+        """Store offsets that take effect when the producer's transaction commits."""
         results, producer = (
             _results(request),
             ProducerEpoch(request.producer_id, request.producer_epoch),
@@ -58,6 +62,7 @@ class Commits:
         return PartitionsResponse(topics=results)
 
     async def fetch(self, request: wire.OffsetFetchRequest) -> wire.OffsetFetchResponse:
+        """Return committed offsets, except those of an earlier topic with the same name."""
         if self._client.header.version >= 8:
             wanted = {one.group: one.topics for one in request.groups}
             groups = [await self._offsets(*one, request.require_stable) for one in wanted.items()]
@@ -137,6 +142,7 @@ class Commits:
         return wire.PartitionOffset(index)
 
     async def delete(self, request: wire.OffsetDeleteRequest) -> wire.OffsetDeleteResponse:
+        """Delete a group's offsets, except those of topics that its members subscribe to."""
         results, partitions = list[wire.TopicResult](), list[str]()
         try:
             coordinator = await self._client.coordinator(request.group)

@@ -137,6 +137,8 @@ _OTHERS: Final = {
 
 
 class ProduceRules(NamedTuple):
+    """What a topic's configs demand of each batch: keys, and the broker's timestamps."""
+
     needs_keys: bool
     has_append_times: bool
 
@@ -247,6 +249,7 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
 
 
 def all_configs(policies: TopicPolicies) -> dict[str, str]:
+    """Return every config of a topic: as set, or else from its policies, or else the default."""
     derived = {name: str(one.to_config(policies)) for name, one in _MAPPED.items()}
     lags_ms = {name: getattr(policies, policy) for name, policy in LAG_POLICIES.items()}
     derived |= {name: str(lag_ms) for name, lag_ms in lags_ms.items() if lag_ms}

@@ -100,6 +100,7 @@ class KafkaConnection(asyncio.Protocol):
         self._changed.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Cancel the current request, unless it is a produce request without acks."""
         self._is_lost = True
         self._changed.set()
         if self._task.done():
@@ -109,9 +110,11 @@ class KafkaConnection(asyncio.Protocol):
 
     @property
     def streams(self) -> int:
+        """The number of open producer sessions."""
         return len(self._producers.open)
 
     def close(self) -> None:
+        """Stop handling requests, send the responses that are ready, and close the socket."""
         self._task.cancel()
 
     def abort(self) -> None:
@@ -222,7 +225,7 @@ class KafkaConnection(asyncio.Protocol):
                 await self._changed.wait()
 
     def _respond(self, _future: object = None) -> None:
-        """Send the responses that are complete and have none waiting before them."""
+        """Send the responses in request order, up to the first one that is not ready."""
         responses, frames = self._responses, []
         if len(responses) >= self._limits.max_requests:
             self._changed.set()

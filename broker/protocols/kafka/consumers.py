@@ -27,6 +27,8 @@ PATTERN_INTERVAL_S: Final = 10.0
 
 
 class Consumers:
+    """Handles ConsumerGroupHeartbeat and ConsumerGroupDescribe."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
         self._matched: tuple[str, float, list[str]] = "", 0.0, []
@@ -34,6 +36,7 @@ class Consumers:
     async def heartbeat(
         self, request: wire.ConsumerGroupHeartbeatRequest
     ) -> wire.ConsumerGroupHeartbeatResponse:
+        """Let a member join, stay or leave, and return its new assignment if there is one."""
         client = self._client
         try:
             coordinator = await client.coordinator(request.group)
@@ -98,12 +101,16 @@ class Consumers:
     async def describe(
         self, request: wire.ConsumerGroupDescribeRequest
     ) -> wire.ConsumerGroupDescribeResponse:
+        """Describe groups. A classic or empty group gets GROUP_ID_NOT_FOUND."""
         results = []
         for group in dict.fromkeys(request.groups):
             try:
                 coordinator = await self._client.coordinator(group)
                 if not isinstance(found := coordinator.describe(group), AssignedDescription):
-                    raise Refusal(Code.GROUP_ID_NOT_FOUND, "the group is classic, or is empty")
+                    raise Refusal(
+                        Code.GROUP_ID_NOT_FOUND,
+                        "the group is empty or uses the classic protocol; use DescribeGroups",
+                    )
                 results.append(_described(found))
             except FAILURES as error:
                 results.append(wire.DescribedConsumerGroup(*described(error, GROUPS), group))

@@ -17,6 +17,8 @@ from tenants.errors import PolicyError
 
 
 class Code(IntEnum):
+    """An error code of Kafka's protocol."""
+
     NONE = 0
     OFFSET_OUT_OF_RANGE = 1
     CORRUPT_MESSAGE = 2
@@ -189,4 +191,5 @@ def code_of(error: Exception, codes: Codes) -> Code:
 
 
 def described(error: Exception, codes: Codes) -> tuple[Code, str]:
+    """Return the code and the message for a response. It raises what `code_of` raises."""
     return code_of(error, codes), shortened(str(error)) or "the request timed out; try again"

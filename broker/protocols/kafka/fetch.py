@@ -60,10 +60,12 @@ class Read:
         self.parts: list[bytes | memoryview] = []
 
     def note_ends(self) -> None:
+        """Put the partition's high watermark and last stable offset into the result."""
         self.result.high_watermark = self.fetcher.end_offset
         self.result.last_stable_offset = self.fetcher.readable_end(True)
 
     def wake(self) -> None:
+        """Make the fetch read this partition again."""
         self.ready.reads[self] = None
         self.ready.event.set()
 
@@ -89,6 +91,7 @@ class Fetch:
         self.has_error = self._is_full = self._has_full_partition = False
 
     async def run(self, reads: Sequence[Read]) -> None:
+        """Fill in the results of the reads, waiting for records as long as the request allows."""
         loop, ready = asyncio.get_running_loop(), self._ready
         deadline_s = loop.time() + self._wait_s
         for read in reads:
@@ -175,6 +178,8 @@ class Fetch:
 
 
 class Fetches:
+    """Handles Fetch, ListOffsets and DeleteRecords, and caches the connection's fetchers."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
         self._fetchers: dict[Key, Fetcher] = {}
@@ -241,6 +246,7 @@ class Fetches:
         return FetchResponse(topics=topics)
 
     async def list_offsets(self, request: ListOffsetsRequest) -> ListOffsetsResponse:
+        """Return each partition's earliest or latest offset, or the offset for a time."""
         times_ms = {
             (topic.name, one.index): one.timestamp_ms
             for topic in request.topics
@@ -271,6 +277,7 @@ class Fetches:
         )
 
     async def delete_records(self, request: DeleteRecordsRequest) -> DeleteRecordsResponse:
+        """Delete the records before an offset, and return each partition's new start offset."""
         topics = []
         for topic in request.topics:
             offsets = {one.index: one.offset for one in topic.partitions}
@@ -291,7 +298,10 @@ class Fetches:
         async with client.administration(operation, name, audit):
             policies = await client.broker.resolver.resolve(name)
             if "delete" not in configs.all_configs(policies)[configs.CLEANUP_POLICY]:
-                raise Refusal(Code.POLICY_VIOLATION, f"{name.full} has cleanup.policy=compact")
+                raise Refusal(
+                    Code.POLICY_VIOLATION,
+                    f"cannot delete records of {name.full}; add delete to its cleanup.policy",
+                )
             fetcher = await self._load((topic, index), operation)
             return await fetcher.delete_before(None if offset == LATEST else offset)
 

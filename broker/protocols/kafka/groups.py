@@ -34,10 +34,13 @@ def topics_in(metadata: bytes) -> set[str] | None:
 
 
 class Groups:
+    """Handles the requests of the classic group protocol, and lists and deletes groups."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def join(self, request: wire.JoinGroupRequest) -> wire.JoinGroupResponse:
+        """Add a member to the group's next generation, and respond when that is formed."""
         client, header = self._client, self._client.header
         session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
         member = MemberInfo(
@@ -80,6 +83,7 @@ class Groups:
         )
 
     async def sync(self, request: wire.SyncGroupRequest) -> wire.SyncGroupResponse:
+        """Take the leader's assignments, and return the caller's own."""
         caller = Caller(request.member_id, request.instance_id or "", request.generation)
         assignments = {one.member_id: one.assignment for one in request.assignments}
         try:
@@ -90,6 +94,7 @@ class Groups:
         return wire.SyncGroupResponse(0, 0, *synced)
 
     async def heartbeat(self, request: wire.HeartbeatRequest) -> wire.HeartbeatResponse:
+        """Keep a member in its group. An error code tells it to join again."""
         caller = Caller(request.member_id, request.instance_id or "", request.generation)
         try:
             (await self._client.coordinator(request.group)).heartbeat(request.group, caller)
@@ -113,6 +118,7 @@ class Groups:
         return wire.LeaveGroupResponse(members=results)
 
     async def describe(self, request: wire.DescribeGroupsRequest) -> wire.DescribeGroupsResponse:
+        """Describe classic groups. Any other group has the state `Dead`."""
         return wire.DescribeGroupsResponse(
             groups=[await self._describe(one) for one in dict.fromkeys(request.groups)]
         )
@@ -128,6 +134,7 @@ class Groups:
         return wire.DescribedGroup(group=group, state="Dead")
 
     async def list(self, request: wire.ListGroupsRequest) -> wire.ListGroupsResponse:
+        """List the namespace's groups of both protocols, filtered by state and type."""
         client = self._client
         states, types = ({*map(str.lower, texts)} for texts in (request.states, request.types))
         try:

@@ -13,6 +13,8 @@ from metadata.brokers import KAFKA
 
 
 class KafkaHandler(TcpHandler):
+    """Listens on the Kafka port, and creates a `KafkaConnection` per client."""
+
     protocol = KAFKA
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:

@@ -14,6 +14,8 @@ from magnetar.errors import InvalidFrame
 
 
 class Inbound(NamedTuple):
+    """A producer's batch whose records have been checked."""
+
     batch: bytes | memoryview
     records: int
     max_timestamp_ms: int
@@ -21,6 +23,7 @@ class Inbound(NamedTuple):
     """The records without compression."""
 
     def encode(self, producer_name: str, sequence_ids: tuple[int, int] | None) -> bytes:
+        """Return the batch to store: Kafka's bytes behind Magnetar's header."""
         return encode_foreign(
             WireProtocol.KAFKA,
             self.batch,
@@ -61,7 +64,7 @@ def check_records(
     content = kafka.decompressed(batch, header)
     latest_ms, has_keys = kafka.summary_of(content, header)
     if needs_keys and not has_keys:
-        raise InvalidFrame("a compacted topic accepts no record without a key")
+        raise InvalidFrame("a record has no key; a compacted topic needs one in every record")
     if append_time_ms is not None:
         attributes = header.attributes | kafka.LOG_APPEND_TIME
         stamped = header._replace(attributes=attributes, max_timestamp_ms=append_time_ms)

@@ -26,6 +26,8 @@ MECHANISMS: Final = (PLAIN, "OAUTHBEARER")
 
 
 class Login:
+    """The SASL state of one connection."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
         self._mechanism = ""
@@ -51,6 +53,7 @@ class Login:
         self.is_done = self.is_in_use = True
 
     async def handshake(self, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
+        """Choose the SASL mechanism. An unsupported one sets `has_failed`."""
         if request.mechanism not in MECHANISMS:
             self.has_failed = True
             return SaslHandshakeResponse(Code.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
@@ -59,6 +62,7 @@ class Login:
         return SaslHandshakeResponse(Code.NONE, MECHANISMS)
 
     async def authenticate(self, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
+        """Log in or renew the credentials. A refusal sets `has_failed`."""
         mechanism, self._mechanism, self.expects_bare_token = self._mechanism, "", False
         client, self.has_failed = self._client, True
         if not mechanism:

@@ -10,7 +10,7 @@ from broker.protocols.kafka.messages import maintenance as wire
 async def elect_leaders(
     client: Client, request: wire.ElectLeadersRequest
 ) -> wire.ElectLeadersResponse:
-    """For a request without topics, Kafka too omits the partitions that need no election."""
+    """Report that no election is needed. As in Kafka, a request without topics lists none."""
     return wire.ElectLeadersResponse(
         topics=[
             wire.ElectedTopic(one.name, [await _elect(client, one.name, x) for x in one.indexes])
@@ -30,7 +30,7 @@ async def _elect(client: Client, topic: str, index: int) -> wire.ElectedPartitio
 async def list_reassignments(
     _request: wire.ListPartitionReassignmentsRequest,
 ) -> wire.ListPartitionReassignmentsResponse:
-    """None is in progress, because a partition moves without copying records."""
+    """Return no reassignments, because a partition moves without copying records."""
     return wire.ListPartitionReassignmentsResponse()
 
 

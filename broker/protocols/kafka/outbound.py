@@ -6,7 +6,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from broker.protocols.kafka.codec import varint
+from broker.protocols.varint import varint
 from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, Flag, kafka
 from magnetar.entry.convert import NULL_PROPERTY

@@ -59,13 +59,18 @@ _refusals = LogThrottle()
 
 
 class Key(NamedTuple):
+    """Identifies a producer session. `producer_id` is -1 for a producer without one."""
+
     topic: str
     partition: int
     producer_id: int
 
 
 class Pending:
-    """A response that waits for receipts. It counts itself until all batches are submitted."""
+    """A response that waits for receipts.
+
+    `missing` counts them, plus one until all batches of the request are submitted.
+    """
 
     def __init__(self, response: ProduceResponse) -> None:
         self.future: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
@@ -73,12 +78,15 @@ class Pending:
         self.missing = 1
 
     def count_down(self) -> None:
+        """Count one receipt, and complete the response after the last."""
         self.missing -= 1
         if not self.missing:
             self.future.set_result(self.response)
 
 
 class Batch(NamedTuple):
+    """One partition's batch of a produce request, with its part of the response."""
+
     key: Key
     header: BatchHeader
     content: memoryview
@@ -88,6 +96,8 @@ class Batch(NamedTuple):
 
 
 class Producers:
+    """Handles Produce, and keeps the connection's producer sessions."""
+
     def __init__(self, client: Client) -> None:
         self.client = client
         self.open: dict[Key, Producer] = {}
@@ -193,7 +203,8 @@ class Producers:
         if session.closed or session.congested or (is_far_in_debt and session.rate_debt_s):
             raise Refusal(
                 Code.REQUEST_TIMED_OUT,
-                f"{session.topic} takes no batch now, because of its bookies, quota or rate",
+                f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
+                " reached a quota or rate limit; try again",
             )
         rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
         append_time_ms = now_ms if rules.has_append_times else None
@@ -242,10 +253,12 @@ class Producers:
         return first
 
     def stored(self, batch: Batch, offset: int) -> None:
+        """Put a stored batch's offset into its response."""
         batch.result.base_offset = offset
         self._unstored.pop(batch.key, None)
 
     def fail(self, batch: Batch, error: Exception) -> None:
+        """Put an error into a batch's response, and remember that its sequence is not stored."""
         result = batch.result
         result.append_time_ms = -1
         result.error, result.message = described(error, WRITING)
@@ -311,6 +324,7 @@ class Producer:
         return True
 
     def on_receipts(self, receipts: list[Receipt]) -> None:
+        """Complete the oldest batches. For a duplicate, look up the offset of the original."""
         for receipt in receipts:
             batch = self._published.popleft()
             if receipt.error is not None:
@@ -336,6 +350,7 @@ class Producer:
         batch.pending.count_down()
 
     def on_ended(self, error: MagnetarError) -> None:
+        """Fail the batches without a receipt with a retriable error, since they may be stored."""
         self._forget()
         unknown = ConnectionFailed(f"it is unknown whether the batch was stored: {error}")
         while self._published:

@@ -15,6 +15,7 @@ from broker.protocols.kafka.configs import Configs
 from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import topics as wire
 from broker.service.administration.requests import AdministrationApi
+from magnetar.abridge import quoted
 from magnetar.errors import ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
@@ -72,10 +73,13 @@ async def _create(
 
 
 class Topics:
+    """Handles the admin requests for topics and their configs."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
 
     async def create(self, request: wire.CreateTopicsRequest) -> wire.CreateTopicsResponse:
+        """Create partitioned topics, or only validate them. Each topic fails alone."""
         results = [wire.CreatedTopic(one.name) for one in request.topics]
         for topic, result in zip(request.topics, results, strict=True):
             try:
@@ -111,6 +115,7 @@ class Topics:
         ]
 
     async def delete(self, request: wire.DeleteTopicsRequest) -> wire.DeleteTopicsResponse:
+        """Delete topics by name or id, even if they have clients."""
         results = [wire.DeletedTopic(one.name, one.topic_id) for one in request.topics]
         results += map(wire.DeletedTopic, request.names)
         client, names = self._client, dict[bytes, str]()
@@ -131,6 +136,7 @@ class Topics:
         return wire.DeleteTopicsResponse(topics=results)
 
     async def grow(self, request: wire.CreatePartitionsRequest) -> wire.CreatePartitionsResponse:
+        """Handle CreatePartitions, which raises the number of a topic's partitions."""
         client, results = self._client, [wire.GrownTopic(one.name) for one in request.topics]
         for topic, result in zip(request.topics, results, strict=True):
             try:
@@ -154,6 +160,7 @@ class Topics:
     async def describe_configs(
         self, request: wire.DescribeConfigsRequest
     ) -> wire.DescribeConfigsResponse:
+        """Return the configs of topics, or the read-only configs of brokers."""
         results = [
             wire.DescribedResource(kind=one.kind, name=one.name) for one in request.resources
         ]
@@ -196,6 +203,7 @@ class Topics:
         return self._client.name_of(name)
 
     async def alter_configs(self, request: wire.AlterConfigsRequest) -> wire.AlterConfigsResponse:
+        """Replace all configs that are set for each topic."""
         return wire.AlterConfigsResponse(
             resources=[
                 await self._alter(one, partial(_replaced, one.configs), request.validate_only)
@@ -206,6 +214,7 @@ class Topics:
     async def alter_incrementally(
         self, request: wire.IncrementalAlterConfigsRequest
     ) -> wire.AlterConfigsResponse:
+        """Change the named configs of each topic, and keep the others."""
         return wire.AlterConfigsResponse(
             resources=[
                 await self._alter(one, partial(_changed, one.changes), request.validate_only)
@@ -280,5 +289,9 @@ def _changed(changes: Sequence[wire.ConfigChange], policies: TopicPolicies) -> C
             old, new = ({*text.replace(" ", "").split(",")} for text in (before, value))
             result[one.name] = ",".join(sorted(old | new if one.operation == APPEND else old - new))
         else:
-            raise Refusal(Code.INVALID_CONFIG, f"only {configs.CLEANUP_POLICY} is a list")
+            raise Refusal(
+                Code.INVALID_CONFIG,
+                f"invalid operation {one.operation} on {quoted(one.name)}; use SET or DELETE, or"
+                f" APPEND or SUBTRACT for {configs.CLEANUP_POLICY}",
+            )
     return result

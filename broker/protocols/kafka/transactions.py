@@ -38,6 +38,8 @@ Named = wire.AddPartitionsToTxnRequest | wire.AddOffsetsToTxnRequest | wire.EndT
 
 
 class Transactions:
+    """Handles InitProducerId and the requests to a transaction coordinator."""
+
     def __init__(self, client: Client) -> None:
         self._client = client
         self._requests = client.broker.transactions
@@ -54,7 +56,10 @@ class Transactions:
         return Code.INVALID_PRODUCER_EPOCH if code is Code.PRODUCER_FENCED and is_old else code
 
     async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Return a random id, so that no counter can go back when a backup is restored."""
+        """Return a producer id and epoch, from the coordinator if there is a transactional id.
+
+        Otherwise the id is random, so that no counter can go back when a backup is restored.
+        """
         broker, timeout_ms = self._client.broker, request.transaction_timeout_ms
         if (name := request.transactional_id) is None:
             await broker.permit(self._client.principal, "cluster.get", Resource())
@@ -77,6 +82,7 @@ class Transactions:
     async def add_partitions(
         self, request: wire.AddPartitionsToTxnRequest
     ) -> wire.PartitionsResponse:
+        """Add partitions to the producer's transaction. If one is unknown, add none."""
         results = [TopicResult(x.name, [*map(PartitionResult, x.indexes)]) for x in request.topics]
         code = Code.NONE
         try:
@@ -90,7 +96,7 @@ class Transactions:
         return wire.PartitionsResponse(topics=results)
 
     async def _partitions(self, results: Sequence[TopicResult]) -> list[str]:
-        """Return the partitions' full names. Marks the unknown ones, and then raises Refusal."""
+        """Return the partitions' full names. If any is unknown, set its error and raise Refusal."""
         topics, names = await self._client.existing(one.name for one in results), []
         for wanted in results:
             topic = topics.get(wanted.name)
@@ -100,10 +106,14 @@ class Transactions:
                 else:
                     names.append(topic.partition(one.index).full)
         if len(names) < sum(len(one.partitions) for one in results):
-            raise Refusal(Code.OPERATION_NOT_ATTEMPTED, "another partition does not exist")
+            raise Refusal(
+                Code.OPERATION_NOT_ATTEMPTED,
+                "no partition was added, because one of the request does not exist",
+            )
         return names
 
     async def add_offsets(self, request: wire.AddOffsetsToTxnRequest) -> wire.TxnResponse:
+        """Add the internal topic that stores a group's offsets to the producer's transaction."""
         client = self._client
         try:
             coordinator = await self._coordinator(request.transactional_id)
@@ -119,6 +129,7 @@ class Transactions:
         return wire.TxnResponse()
 
     async def end(self, request: wire.EndTxnRequest) -> wire.TxnResponse:
+        """Commit or abort the producer's transaction."""
         status = Status.COMMITTED if request.commits else Status.ABORTED
         try:
             coordinator = await self._coordinator(request.transactional_id)
@@ -153,6 +164,7 @@ class Transactions:
     async def list_all(
         self, request: wire.ListTransactionsRequest
     ) -> wire.ListTransactionsResponse:
+        """List the namespace's transactional ids. A client without permission gets none."""
         client, states, ids = self._client, {*request.states}, {*request.producer_ids}
         try:
             found = await self._requests.list_transactional_ids(client.principal, client.namespace)

@@ -50,7 +50,7 @@ _closings = LogThrottle()
 
 
 class MqttConnection(asyncio.Protocol):
-    """`connections` has all that are open at this broker."""
+    """One client's connection. `connections` has all that are open at this broker."""
 
     streams = 1
 
@@ -70,6 +70,7 @@ class MqttConnection(asyncio.Protocol):
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Start the time limit for the login."""
         self._transport = cast("asyncio.Transport", transport)
         self._address, self._loop = peer_of(transport), asyncio.get_running_loop()
         self._connections.add(self)
@@ -82,11 +83,13 @@ class MqttConnection(asyncio.Protocol):
     # --- the end
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Report an abnormal disconnect to the session's owner, unless it was told already."""
         self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
         self._timer.cancel()
         self._connections.discard(self)
 
     def close(self) -> None:
+        """Disconnect the client, because the broker is stopping."""
         self.end(Refusal(Reason.SERVER_SHUTTING_DOWN, "the broker is stopping; use another one"))
 
     def abort(self) -> None:
@@ -129,6 +132,7 @@ class MqttConnection(asyncio.Protocol):
     # --- from the client
 
     def data_received(self, data: bytes) -> None:
+        """Handle the complete packets. A first byte that is a capital letter means WebSocket."""
         self._heard_s = self._loop.time()
         if self.closed:
             return
@@ -306,6 +310,7 @@ class MqttConnection(asyncio.Protocol):
         self._is_write_paused = True
 
     def resume_writing(self) -> None:
+        """Return the credit that was withheld while the socket was full."""
         self._is_write_paused = False
         self._return_credit()
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.reasons import Reason
+from broker.protocols.varint import varint
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import is_valid_string
 
@@ -16,6 +17,8 @@ MAX_STRING_BYTES: Final = 0xFFFF
 
 
 class Property(IntEnum):
+    """The identifier of a property of MQTT 5."""
+
     PAYLOAD_FORMAT = 0x01
     MESSAGE_EXPIRY = 0x02
     CONTENT_TYPE = 0x03
@@ -73,16 +76,8 @@ def varint_at(data: bytes | bytearray, at: int) -> tuple[int, int] | None:
     return None
 
 
-def varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
 def binary(value: bytes) -> bytes:
+    """Encode bytes after their length in two bytes."""
     return len(value).to_bytes(2) + value
 
 
@@ -92,6 +87,7 @@ def encode_properties(properties: Mapping[Property, Any]) -> bytes:
 
 
 def encode_property(name: Property, value: Any) -> bytes:
+    """Encode one property with its identifier, or all pairs of `USER`."""
     if name is Property.USER:  # leaves out what another protocol allows, and MQTT does not
         texts = zip(value[::2], value[1::2], strict=False)
         pairs = ((x.encode(), y.encode()) for x, y in texts if is_valid_string(x + y))
@@ -122,6 +118,7 @@ class Reader:
         return self._at < len(self._data)
 
     def take(self, size: int) -> bytes:
+        """Read exactly `size` bytes."""
         start, self._at = self._at, self._at + size
         if self._at > len(self._data):
             raise InvalidFrame("malformed packet: it ends within a field")
@@ -131,6 +128,7 @@ class Reader:
         return self.take(len(self._data) - self._at)
 
     def number(self, size: int) -> int:
+        """Read an unsigned big-endian integer of `size` bytes."""
         return int.from_bytes(self.take(size))
 
     def varint(self) -> int:
@@ -140,9 +138,11 @@ class Reader:
         return value
 
     def binary(self) -> bytes:
+        """Read bytes that follow their length in two bytes."""
         return self.take(self.number(2))
 
     def text(self) -> str:
+        """Read a string, which must be UTF-8 without control characters."""
         try:
             text = self.binary().decode()
         except UnicodeDecodeError:
@@ -152,6 +152,7 @@ class Reader:
         return text
 
     def packet_id(self) -> int:
+        """Read a packet id, which must not be 0."""
         if not (found := self.number(2)):
             raise Refusal(Reason.PROTOCOL_ERROR, "invalid packet id 0; use 1 to 65,535")
         return found

@@ -13,6 +13,8 @@ from metadata.brokers import MQTT
 
 
 class MqttHandler(TcpHandler):
+    """Listens on the MQTT port, and creates an `MqttConnection` per client."""
+
     protocol = MQTT
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:

@@ -21,6 +21,8 @@ MAX_CLIENT_ID_BYTES: Final = 1_024
 
 
 class Accepted(NamedTuple):
+    """The result of a login: the client's identity, its topic and its rights there."""
+
     principal: Principal
     topic: TopicName
     rights: Rights
@@ -44,7 +46,10 @@ async def log_in(
     version: int,
     connection: RevocableSession,
 ) -> Accepted:
-    """Complete the event of `login`. A client without an id is given one."""
+    """Authenticate and authorize a client, and add its role and rights to `login.event`.
+
+    A client without an id is given one.
+    """
     connect, will = login.event.connect, login.event.message
     if not connect.client_id and (connect.clean_start or version == V5):
         connect.client_id = f"auto-{broker.random.getrandbits(96):024x}"

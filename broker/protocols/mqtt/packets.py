@@ -15,8 +15,8 @@ from broker.protocols.mqtt.fields import (
     binary,
     encode_properties,
     encode_property,
-    varint,
 )
+from broker.protocols.varint import varint
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import (
@@ -95,6 +95,7 @@ class Codec:
         return data.properties(allowed) if self.version == V5 else {}
 
     def decode_connect(self, body: bytes) -> Login:
+        """Decode CONNECT, and keep the client's version and limits for later packets."""
         data = Reader(body)
         if (protocol := (data.text(), data.number(1))) not in _VERSIONS:
             raise Refusal(Reason.UNSUPPORTED_VERSION, "unknown protocol; use MQTT 3.1, 3.1.1 or 5")

@@ -17,7 +17,10 @@ NORMAL_CLOSURE: Final = 1000
 
 
 class WebSocket:
-    """A page of another site is accepted only if `needs_login`, and cannot use a certificate."""
+    """The server's end of a WebSocket that carries MQTT packets.
+
+    A page of another site is accepted only if `needs_login`, and cannot use a certificate.
+    """
 
     def __init__(self, write: Callable[[bytes], None], *, needs_login: bool) -> None:
         self._connection = WSConnection(ConnectionType.SERVER)
@@ -61,9 +64,11 @@ class WebSocket:
         raise InvalidFrame(text)
 
     def send(self, data: bytes) -> None:
+        """Send packets as one binary message, unless the WebSocket is not open."""
         if self._connection.state is ConnectionState.OPEN:
             self._write(self._connection.send(events.BytesMessage(data)))
 
     def close(self) -> None:
+        """Send the close frame if one is due. The caller closes the socket."""
         if self._connection.state in (ConnectionState.OPEN, ConnectionState.REMOTE_CLOSING):
             self._write(self._connection.send(events.CloseConnection(NORMAL_CLOSURE)))

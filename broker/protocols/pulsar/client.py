@@ -55,9 +55,11 @@ class Client:
     # --- writing
 
     def send(self, name: str, **fields: Any) -> None:
+        """Write a command, given its field in `Command`."""
         self.write(encode(name, **fields))
 
     def unsent_bytes(self) -> int:
+        """Return the number of bytes that were written but have not reached the socket."""
         return self._frames.size_bytes + (
             0 if self.is_closed else self._transport.get_write_buffer_size()
         )
@@ -77,6 +79,7 @@ class Client:
 
     @property
     def is_paused(self) -> bool:
+        """Whether reading from the client is paused."""
         return bool(self._pauses)
 
     def set_paused(self, reason: str, paused: bool) -> None:
@@ -120,6 +123,7 @@ class Client:
         return task
 
     def check_stream_limit(self) -> None:
+        """Raise InvalidArgument if the connection has too many producers and consumers."""
         if self.streams > self.limits.max_streams:
             raise InvalidArgument(
                 f"limit of producers and consumers reached ({self.limits.max_streams:,} per"
@@ -134,6 +138,7 @@ class Client:
         self._transport.close()
 
     def abort(self, reason: str = "") -> None:
+        """Drop the connection without sending what was written. Log the reason, if any."""
         if reason:
             _log.info("closing the connection of Pulsar client %s: %s", self.address, reason)
         self._transport.abort()

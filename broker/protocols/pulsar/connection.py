@@ -66,9 +66,11 @@ class PulsarConnection(asyncio.Protocol):
         self._consumers.connection_lost()
 
     def resume_writing(self) -> None:
+        """Resume delivery, because the socket has room."""
         self._consumers.resume()
 
     def data_received(self, data: bytes) -> None:
+        """Handle the complete commands. An invalid or unexpected one drops the connection."""
         self._has_received = True
         try:
             for name, body, batch in self._reader.feed(data):

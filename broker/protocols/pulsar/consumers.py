@@ -75,6 +75,8 @@ _log = logging.getLogger(__name__)
 
 
 class Consumers:
+    """Passes each consumer command of a connection to the `Consumer` with its id."""
+
     def __init__(
         self, client: Client, login: ConnectionLogin, schemas: Schemas, seeks: Seeks
     ) -> None:
@@ -85,6 +87,7 @@ class Consumers:
         self._all: dict[int, Consumer] = {}
 
     def subscribe(self, request: pb.Subscribe) -> None:
+        """Open a consumer, replacing an earlier one with the same id."""
         if (before := self._all.get(request.consumer_id)) is not None:
             before.discard()  # the client has given up waiting for it
         consumer = self._all[request.consumer_id] = Consumer(self, request)
@@ -92,6 +95,7 @@ class Consumers:
         consumer.start()
 
     def remove(self, consumer: Consumer) -> None:
+        """Free the id and the credentials of a discarded consumer."""
         del self._all[consumer.id]
         self.client.streams -= 1
         self.login.forget(consumer)
@@ -107,11 +111,14 @@ class Consumers:
                 consumer.session.resume()
 
     def flow(self, request: pb.Flow) -> None:
+        """Add permits to a consumer, up to `MAX_PERMITS`."""
         consumer = self._all.get(request.consumer_id)
         if consumer is not None and (session := consumer.session) is not None:
             session.add_permits(min(request.permits, MAX_PERMITS - session.permits))
 
     def acknowledge(self, request: pb.Ack) -> None:
+        """Acknowledge messages, and respond only if the command has a request id."""
+
         def respond(error: Exception | None) -> None:
             if request.HasField("request_id"):
                 self.client.send(
@@ -161,6 +168,7 @@ class Consumers:
         )
 
     def close(self, request: pb.StreamRequest) -> None:
+        """Close a consumer. An unknown id counts as success."""
         if (consumer := self._all.get(request.stream_id)) is None:
             self.client.send("success", request_id=request.request_id)
         else:
@@ -212,6 +220,7 @@ class Consumer:
     # --- opening
 
     def start(self) -> None:
+        """Open the session in the background, and then respond to the subscribe command."""
         self._opening = self._client.request(self._request.request_id, self._open())
 
     async def _open(self) -> None:
@@ -363,6 +372,8 @@ class Consumer:
         request: pb.Ack,
         respond: Callable[[MagnetarError | None], None],
     ) -> None:
+        """Acknowledge messages, and call `respond` once that is durable or has failed."""
+
         def done(error: MagnetarError | None) -> None:
             self._pending_acknowledgements -= 1
             respond(error)
@@ -391,6 +402,8 @@ class Consumer:
     def acknowledge_in_transaction(
         self, session: ConsumerSession, request: pb.Ack, respond: Callable[[Exception | None], None]
     ) -> None:
+        """Add an acknowledgement to the command's transaction, and then call `respond`."""
+
         async def work() -> None:
             try:
                 await self._make_pending(session, request)
@@ -433,6 +446,7 @@ class Consumer:
             raise
 
     def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
+        """Redeliver the named messages or, if there are none, all that the consumer holds."""
         if request.message_ids:
             positions = [
                 one if self._has_log_indexes(session, one) else replace(one, batch_mask=0)
@@ -446,6 +460,7 @@ class Consumer:
             self._finish()
 
     async def seek(self, session: ConsumerSession, request: pb.Seek) -> None:
+        """Move the subscription to a message id or a publish time. The client then reconnects."""
         if request.HasField("message_id"):
             start = start_position(request.message_id)
             self._skips_by_index = self._cuts_erased and start.entry_id >= 0
@@ -457,6 +472,7 @@ class Consumer:
         self._client.send("success", request_id=request.request_id)
 
     async def unsubscribe(self, session: ConsumerSession, request: pb.Unsubscribe) -> None:
+        """Delete the subscription. With `force`, do so even if it has other consumers."""
         if request.force:
             self.discard()
             topic, name = session.topic, session.subscription_name
@@ -473,6 +489,7 @@ class Consumer:
         self._client.send("success", request_id=request.request_id)
 
     async def send_last_id(self, session: ConsumerSession, request: pb.StreamRequest) -> None:
+        """Respond with the id of the topic's last message, and the acknowledged position."""
         entry, through = await session.last_entry(), await session.acknowledged_through()
         last = id_fields(-1, -1)
         if entry is not None:

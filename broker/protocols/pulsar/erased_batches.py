@@ -23,7 +23,7 @@ class ErasedBatches:
     def __init__(self) -> None:
         self._picked: dict[Key, int] = {}
         self.sought_ordinal = -1
-        """Where a seek to an id has led. The client skips by index, so that batch keeps them."""
+        """The target of a seek by id. The client skips by index, so its batch keeps its indexes."""
 
     def renumbers(self, delivery: Delivery, held: Collection[Key]) -> bool:
         """Return whether a delivery is sent with new indexes, and remember it."""
@@ -37,7 +37,7 @@ class ErasedBatches:
         return False
 
     def has_log_indexes(self, position: MessagePosition, held: Collection[Key]) -> bool:
-        """Return False also for a batch that an earlier connection may have renumbered."""
+        """Return whether a batch was sent with the log's indexes, or False if that is unknown."""
         key = position.ledger_id, position.entry_id
         return key in held and key not in self._picked
 

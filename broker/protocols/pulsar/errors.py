@@ -14,6 +14,8 @@ _log = logging.getLogger(__name__)
 
 
 class Code(IntEnum):
+    """An error code of Pulsar's protocol."""
+
     UNKNOWN = 0
     METADATA = 1
     PERSISTENCE = 2

@@ -14,6 +14,8 @@ from metadata.brokers import PULSAR
 
 
 class PulsarHandler(TcpHandler):
+    """Listens on the Pulsar port, and creates a `PulsarConnection` per client."""
+
     protocol = PULSAR
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:

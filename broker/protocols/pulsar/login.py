@@ -19,6 +19,8 @@ MIN_REFRESH_S: Final = 0.25
 
 
 class ConnectionLogin(ConnectionCredentials):
+    """The credentials of a Pulsar connection, which its client renews when challenged."""
+
     def __init__(self, client: Client, certificate: bytes) -> None:
         super().__init__(client.broker, PULSAR, client.address, certificate)
         self._client = client

@@ -21,12 +21,15 @@ PERSISTENT_TOPICS, NON_PERSISTENT_TOPICS = 0, 1
 
 
 class Lookups:
+    """Handles the commands that find partitions, owners and topics."""
+
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
         self._broker = client.broker
 
     def get_partitions(self, request: pb.GetPartitions) -> None:
+        """Respond with a topic's number of partitions, without loading it."""
         work = self._get_partitions(request)
         self._client.request(request.request_id, work, "partitions", outcome=PARTITIONS_FAILED)
 
@@ -45,6 +48,7 @@ class Lookups:
         )
 
     def lookup(self, request: pb.Lookup) -> None:
+        """Respond with the Pulsar URLs of a topic's owner, for the client's listener."""
         work = self._lookup(request)
         self._client.request(request.request_id, work, "lookup_result", outcome=OWNER_FAILED)
 
@@ -79,6 +83,7 @@ class Lookups:
         )
 
     def get_topics(self, request: pb.GetTopics) -> None:
+        """Respond with a namespace's topics, naming each partition. A missing one has none."""
         self._client.request(request.request_id, self._get_topics(request))
 
     async def _get_topics(self, request: pb.GetTopics) -> None:

@@ -58,6 +58,8 @@ _refusals = LogThrottle()
 
 
 class Producers:
+    """Passes each producer command of a connection to the `Producer` with its id."""
+
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self.client = client
         self.login = login
@@ -67,6 +69,7 @@ class Producers:
         self._open_errors: dict[int, str] = {}
 
     def open(self, request: pb.OpenProducer) -> None:
+        """Open a producer, replacing an earlier one with the same id."""
         if (message := self._open_errors.pop(request.producer_id, None)) is not None:
             self.client.send(
                 "error", request_id=request.request_id, code=Code.QUOTA_EXCEEDED, message=message
@@ -79,11 +82,13 @@ class Producers:
         producer.start(request)
 
     def send(self, request: pb.Send, batch: memoryview) -> None:
+        """Pass a batch to its producer. A batch for an unknown id is dropped."""
         # The client may not have read yet that the producer was closed.
         if (producer := self._all.get(request.producer_id)) is not None:
             producer.send(request, batch)
 
     def close(self, request: pb.StreamRequest) -> None:
+        """Close a producer. An unknown id counts as success."""
         if (producer := self._all.get(request.stream_id)) is None:
             self.client.send("success", request_id=request.request_id)
         else:
@@ -94,6 +99,7 @@ class Producers:
             producer.discard()
 
     def remove(self, producer: Producer) -> None:
+        """Free the id and the credentials of a discarded producer."""
         del self._all[producer.id]
         self.client.streams -= 1
         self.login.forget(producer)
@@ -141,6 +147,7 @@ class Producer:
     # --- opening
 
     def start(self, request: pb.OpenProducer) -> None:
+        """Open the session in the background, and then respond to the command."""
         self._task = self._client.request(request.request_id, self._open(request))
 
     async def _open(self, request: pb.OpenProducer) -> None:
@@ -224,6 +231,7 @@ class Producer:
     # --- sending
 
     def send(self, request: pb.Send, batch: memoryview) -> None:
+        """Publish a batch, or queue it if the topic is congested. A closing producer drops it."""
         session = self._session
         if (
             session is None
@@ -253,7 +261,7 @@ class Producer:
         self._finish_if_done()
 
     def _must_compare(self, session: ProducerSession) -> bool:
-        """Return whether a stored sequence id leaves open if the next batch is a duplicate."""
+        """Return whether the next batch's content must be compared to tell if it is a duplicate."""
         policies = session.policies
         return self._ids.may_resend and policies.deduplication and not policies.deduplication_is_set
 

@@ -43,7 +43,7 @@ VERSION_BYTES: Final = 8
 
 
 def schema_of(message: pb.Schema) -> SchemaInfo | None:
-    """Return None for plain bytes, and for a consumer that takes any schema."""
+    """Convert Pulsar's schema. Return None for plain bytes, and for a consumer of any schema."""
     if message.type <= 0 or message.type == _AUTO_CONSUME:
         return None
     if (kind := _TYPES.get(message.type)) is None:
@@ -57,6 +57,7 @@ def schema_of(message: pb.Schema) -> SchemaInfo | None:
 
 
 def version_bytes(version: int | None) -> bytes:
+    """Encode a schema version for Pulsar's clients. None gives empty bytes."""
     return b"" if version is None else version.to_bytes(VERSION_BYTES, "big")
 
 
@@ -90,12 +91,14 @@ def _schema_fields(schema: SchemaInfo, topic: str) -> dict[str, Any]:
 
 
 class Schemas:
+    """Handles the commands that get and register schemas."""
+
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
 
     async def consumer_opened(self, topic: str, schema: SchemaInfo | None) -> None:
-        """Give a topic without a schema that of its consumer, if that client may also produce."""
+        """Register a consumer's schema if the topic has none, and the client may also produce."""
         broker, principal, name = self._client.broker, self._login.principal, TopicName.parse(topic)
         if (
             schema is not None
@@ -107,6 +110,7 @@ class Schemas:
             await broker.register_schema(principal, topic, schema)
 
     def get(self, request: pb.GetSchema) -> None:
+        """Respond with a version of a topic's schema, by default the latest."""
         self._client.request(request.request_id, self._get(request), "schema_result")
 
     async def _get(self, request: pb.GetSchema) -> None:
@@ -132,6 +136,7 @@ class Schemas:
         )
 
     def register(self, request: pb.RegisterSchema) -> None:
+        """Respond with the version of a schema, registering it if it is new."""
         self._client.request(request.request_id, self._register(request), "schema_registered")
 
     async def _register(self, request: pb.RegisterSchema) -> None:

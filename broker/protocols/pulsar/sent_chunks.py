@@ -22,6 +22,7 @@ class SentChunks:
         """Each chunk's message and redelivery count, so that none is redelivered twice."""
 
     def add(self, delivery: Delivery, held: Collection[Key]) -> None:
+        """Remember a delivery if it is a chunk."""
         if (chunk := chunk_of(parse_prefix(delivery.entry)[1])) is None:
             return
         if len(self._messages) > 2 * len(held) + MAX_STALE:

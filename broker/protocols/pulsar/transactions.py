@@ -51,6 +51,8 @@ def transaction_id_of(message: _WithTransaction) -> int:
 
 
 class Transactions:
+    """Handles the commands that begin, extend and end transactions."""
+
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self._client = client
         self._login = login
@@ -63,6 +65,7 @@ class Transactions:
         """
 
     def connect(self, request: pb.ConnectCoordinator) -> None:
+        """Confirm a coordinator's number. Every broker accepts all valid ones."""
         try:
             _check_coordinator(request.coordinator)
         except InvalidArgument as error:
@@ -80,9 +83,11 @@ class Transactions:
         self._run("transaction_begun", request.request_id, request.coordinator, work)
 
     def add_partitions(self, request: pb.AddPartitions) -> None:
+        """Register the topics to which a transaction will publish."""
         self._add("partitions_added", request, [Use(text(one)) for one in request.topics])
 
     def add_subscriptions(self, request: pb.AddSubscriptions) -> None:
+        """Register the subscriptions on which a transaction will acknowledge."""
         uses = [Use(text(one.topic), text(one.subscription)) for one in request.subscriptions]
         self._add("subscriptions_added", request, uses)
 
@@ -96,6 +101,8 @@ class Transactions:
         self._run(response, request.request_id, request.transaction_high, work)
 
     def end(self, request: pb.EndTransaction) -> None:
+        """Commit or abort a transaction. A second end on the same connection fails."""
+
         async def work() -> int:
             number = request.transaction_low
             if (status := ACTIONS.get(request.action)) is None:

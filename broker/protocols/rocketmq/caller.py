@@ -30,6 +30,8 @@ class Group(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
+    """The authenticated client of one call, with the time left until the call's deadline."""
+
     principal: Principal
     client_id: str
     namespace: str
@@ -42,7 +44,7 @@ class Caller:
         return self.principal.role, self.client_id
 
     def topic(self, resource: pb.Resource) -> TopicName:
-        """Raises InvalidTopicName or Refusal."""
+        """Return the topic that a resource names. Raises InvalidTopicName or Refusal."""
         namespace = full_namespace(resource.resource_namespace or self.namespace)
         name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
         if name.partition >= 0:
@@ -53,6 +55,7 @@ class Caller:
         return name
 
     def group(self, topic: pb.Resource, group: pb.Resource) -> Group:
+        """Return the subscription for a topic and a group. Raises InvalidTopicName or Refusal."""
         if not (0 < len(group.name) <= MAX_NAME_CHARACTERS and group.name.isprintable()):
             raise Refusal(
                 Code.ILLEGAL_CONSUMER_GROUP,

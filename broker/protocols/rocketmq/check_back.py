@@ -31,12 +31,15 @@ _log = logging.getLogger(__name__)
 
 
 class CheckBack:
+    """Sends overdue half messages to producers, so that they commit or roll them back."""
+
     def __init__(self, context: HandlerContext, telemetry: Telemetry) -> None:
         self._context = context
         self._broker = context.broker
         self._telemetry = telemetry
 
     async def run(self) -> None:
+        """Run a round every `rocketmq.check_interval_s`, until cancelled."""
         for number in count():
             await self._broker.clock.sleep(self._broker.settings.rocketmq.check_interval_s)
             if self._broker.serving and self._broker.format_level() >= HALF_MESSAGES:

@@ -41,6 +41,8 @@ Write = Callable[[pb.ReceiveMessageResponse], Awaitable[None]]
 
 
 class Consuming:
+    """Handles the calls of simple consumers and push consumers."""
+
     def __init__(self, gateway: Gateway, renewals: Renewals) -> None:
         self._gateway = gateway
         self._settings = gateway.broker.settings
@@ -107,6 +109,7 @@ class Consuming:
     async def acknowledge(
         self, caller: Caller, request: pb.AckMessageRequest
     ) -> pb.AckMessageResponse:
+        """Acknowledge receipt handles. An invalid one fails alone."""
         group = caller.group(request.topic, request.group)
         check_count("receipt handles", len(request.entries))
         handles = [one.receipt_handle for one in request.entries]
@@ -157,6 +160,7 @@ class Consuming:
     async def dead_letter(
         self, caller: Caller, request: pb.ForwardMessageToDeadLetterQueueRequest
     ) -> pb.StatusResponse:
+        """Dead-letter a message that its consumer has given up on."""
         group, ack_ids = caller.group(request.topic, request.group), [request.receipt_handle[1:]]
         async with self._settling(caller, group) as allowed:
             await allowed.fail_leased(ack_ids, None, "the consumer gave up")

@@ -64,7 +64,7 @@ class Code(IntEnum):
 
 @contextmanager
 def refusing(code: Code, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
-    """Give this code to InvalidArgument and to the other kinds of error."""
+    """Turn InvalidArgument and errors of these `kinds` into a `Refusal` with this code."""
     try:
         yield
     except errors.MagnetarError as error:
@@ -74,6 +74,7 @@ def refusing(code: Code, *kinds: type[errors.MagnetarError]) -> Iterator[None]:
 
 
 def status_of(error: Exception) -> pb.Status:
+    """Return the status for an error. An unexpected error is logged, and its text withheld."""
     if isinstance(error, TimeoutError):
         error = errors.OperationTimeout("the request took too long, and may still take effect")
     if not isinstance(error, errors.MagnetarError):

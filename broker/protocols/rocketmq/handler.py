@@ -44,6 +44,7 @@ class RocketMqHandler:
         return HandlerCounters(streams=len(self.service.telemetry.streams) if self.service else 0)
 
     async def open(self) -> Address:
+        """Bind the port without serving it yet, and return its address."""
         self._server = server = grpc.aio.server(options=[*_OPTIONS.items()])
         address, tls = self._address, self._tls
         try:
@@ -58,6 +59,7 @@ class RocketMqHandler:
         return Address(address.host, port)
 
     async def serve(self, context: HandlerContext) -> None:
+        """Start serving calls, and start the check-backs."""
         assert self._server is not None, "not open"
         self.service = Service(context)
         self._server.add_generic_rpc_handlers([self.service.handlers()])
@@ -66,6 +68,7 @@ class RocketMqHandler:
         self._checking = asyncio.create_task(check_back.run(), name="check-back")
 
     async def close(self, grace_s: float | None) -> None:
+        """End the telemetry streams, and give other calls `grace_s` to finish."""
         if self._checking is not None:
             self._checking.cancel()
             await asyncio.gather(self._checking, return_exceptions=True)

@@ -18,6 +18,8 @@ _ID_BYTES: Final = len(ScheduledId(0, 0, 0, 0).serialize())
 
 
 class Handles:
+    """Encodes and decodes the handles of one topic's scheduled messages."""
+
     def __init__(self, cluster_id: str, topic: TopicName) -> None:
         self._topic = topic
         self._text = ChecksummedText(cluster_id, topic.full)

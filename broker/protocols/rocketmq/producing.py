@@ -24,12 +24,15 @@ _DECISIONS = {pb.COMMIT: Decision.COMMIT, pb.ROLLBACK: Decision.ROLLBACK}
 
 
 class Producing:
+    """Handles the calls of producers."""
+
     def __init__(self, context: HandlerContext, telemetry: Telemetry) -> None:
         self._context = context
         self._broker = context.broker
         self._telemetry = telemetry
 
     async def send(self, caller: Caller, request: pb.SendMessageRequest) -> pb.SendMessageResponse:
+        """Publish messages of one topic and type. Delayed and half messages get a handle."""
         check_count("messages", len(request.messages))
         first = request.messages[0]
         topic, kind = caller.topic(first.topic), conversion.type_of(first.system_properties)
@@ -74,6 +77,7 @@ class Producing:
     async def recall(
         self, caller: Caller, request: pb.RecallMessageRequest
     ) -> pb.RecallMessageResponse:
+        """Cancel a delayed message. Raises InvalidArgument if it is too late."""
         topic = caller.topic(request.topic)
         message_id, outcome = await self._decide(
             caller, topic, request.recall_handle, Decision.RECALL
@@ -89,6 +93,7 @@ class Producing:
     async def end_transaction(
         self, caller: Caller, request: pb.EndTransactionRequest
     ) -> pb.StatusResponse:
+        """Commit or roll back a half message. Any other resolution leaves it undecided."""
         topic = caller.topic(request.topic)
         if (decision := _DECISIONS.get(request.resolution)) is None:
             # The checker does not know the outcome yet, and will be asked again.

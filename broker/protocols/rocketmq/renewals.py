@@ -39,6 +39,8 @@ class _Client:
 
 
 class Renewals:
+    """The leases of this broker's push consumers, with one task per client that renews them."""
+
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         self._clock = gateway.broker.clock
@@ -49,6 +51,7 @@ class Renewals:
         self.count = 0
 
     def seen(self, caller: Caller) -> None:
+        """Record that a client is alive, and renew with its latest credentials from now on."""
         if (client := self._clients.get(caller.key)) is not None:
             client.caller, client.seen_s = caller, self._clock.monotonic_s()
 
@@ -64,6 +67,7 @@ class Renewals:
         return room
 
     def add(self, caller: Caller, group: Group, attempt_id: str, ack_ids: Sequence[str]) -> None:
+        """Start renewing the leases of the messages in one response."""
         now_s = self._clock.monotonic_s()
         if (client := self._clients.get(caller.key)) is None:
             client = self._clients[caller.key] = _Client(caller, now_s)
@@ -78,6 +82,7 @@ class Renewals:
         self._count(client, len(leases.received_s) - before)
 
     def forget(self, caller: Caller, group: Group, ack_ids: Iterable[str]) -> None:
+        """Stop renewing these leases. Those that were not settled will expire."""
         client = self._clients.get(caller.key)
         if client is None or (leases := client.groups.get(group)) is None:
             return
@@ -86,18 +91,20 @@ class Renewals:
             del client.groups[group]
 
     def forget_all(self, caller: Caller) -> None:
+        """Stop renewing a client's leases, so that they expire."""
         if (client := self._clients.get(caller.key)) is not None:
             self._count(client, -client.count)
             client.groups.clear()
 
     async def give_back_attempt(self, caller: Caller, group: Group, attempt_id: str) -> None:
-        """A client repeats an attempt id if it got no response, so release that response."""
+        """Return the messages of an attempt that the client repeats, since it got no response."""
         client = self._clients.get(caller.key)
         leases = client and client.groups.get(group)
         if leases and attempt_id and leases.attempt == hash(attempt_id):
             await self._give_back(caller, group, leases.of_attempt)
 
     async def give_back_all(self, caller: Caller) -> None:
+        """Return all messages of a client to their subscriptions at once."""
         if (client := self._clients.get(caller.key)) is not None:
             await all_done(
                 self._give_back(caller, group, [*leases.received_s])

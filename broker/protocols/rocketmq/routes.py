@@ -15,16 +15,20 @@ from magnetar.errors import TopicNotFound
 
 
 class Routes:
+    """Handles QueryRoute and QueryAssignment."""
+
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
     async def route(self, caller: Caller, request: pb.QueryRouteRequest) -> pb.QueryRouteResponse:
+        """Return the topic's one queue, at the endpoints that the request names."""
         queue = await self._queue(caller, request.topic, request.endpoints)
         return pb.QueryRouteResponse(status=OK, message_queues=[queue])
 
     async def assignment(
         self, caller: Caller, request: pb.QueryAssignmentRequest
     ) -> pb.QueryAssignmentResponse:
+        """Assign the topic's one queue to every consumer that asks."""
         caller.group(request.topic, request.group)
         queue = await self._queue(caller, request.topic, request.endpoints)
         return pb.QueryAssignmentResponse(

@@ -47,6 +47,8 @@ class _Gone(Exception):
 
 
 class Service:
+    """RocketMQ's `MessagingService` at one broker."""
+
     def __init__(self, context: HandlerContext) -> None:
         self._broker = context.broker
         self.telemetry = Telemetry(context.broker)
@@ -56,6 +58,7 @@ class Service:
         self._consuming = Consuming(context.gateway, self.renewals)
 
     def handlers(self) -> grpc.GenericRpcHandler:
+        """Return the gRPC handler for all methods of the service."""
         routes, producing, consuming = self._routes, self._producing, self._consuming
         unary = self._unary
         methods: dict[str, Method] = {

@@ -36,6 +36,8 @@ Write = Callable[[pb.TelemetryCommand], Awaitable[None]]
 
 @dataclass(eq=False, slots=True)
 class Stream:
+    """One client's telemetry stream. `None` in the outbox ends the writing."""
+
     caller: Caller
     topics: dict[TopicName, pb.Resource] = field(default_factory=dict)
     """A producer's topics, each with the name by which the producer knows it."""
@@ -45,6 +47,7 @@ class Stream:
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
     def add_topic(self, topic: TopicName, name: pb.Resource) -> None:
+        """Record a producer's topic. Raises InvalidArgument beyond `MAX_TOPICS`."""
         if topic not in self.topics and len(self.topics) >= MAX_TOPICS:
             raise InvalidArgument(f"a producer can have {MAX_TOPICS:,} topics; use more producers")
         # A copy, because a part of a request keeps all of it in memory.
@@ -52,6 +55,8 @@ class Stream:
 
 
 class Telemetry:
+    """The open telemetry streams of this broker."""
+
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self.streams: dict[Stream, None] = {}
@@ -91,6 +96,7 @@ class Telemetry:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def close(self) -> None:
+        """End all streams."""
         for stream in self.streams:
             stream.ended.set()
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from broker.protocols.kafka.apis import API_VERSIONS, APIS, REQUEST_HEADER, SIZE, Header
-from broker.protocols.kafka.codec import Reader, decode, encode, varint
+from broker.protocols.kafka.codec import Reader, decode, encode
 from broker.protocols.kafka.messages import records
+from broker.protocols.varint import varint
 from magnetar.entry import kafka
 
 API_OF = {api.request: api for api in APIS.values()}

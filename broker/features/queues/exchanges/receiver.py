@@ -46,6 +46,7 @@ class Held:
     is_redelivered: bool
 
     def settle(self, kind: Kind) -> None:
+        """Report the message's outcome to the queue's owner. Only the first call counts."""
         self.receiver.settle(self, kind)
 
 
@@ -58,7 +59,8 @@ class Sink(Protocol):
     def deliver(self, message: Message, held: Held) -> bool:
         """Take a message, or return False to give it back."""
 
-    def cancelled(self, error: MagnetarError) -> None: ...
+    def cancelled(self, error: MagnetarError) -> None:
+        """Handle the end of the consumer, because its queue or its link has failed or ended."""
 
 
 @dataclass(eq=False, slots=True)
@@ -74,6 +76,8 @@ class _Consumer:
 
 
 class Receiver:
+    """The consuming side of a link to a queue. It exchanges credit and outcomes for messages."""
+
     def __init__(self, link: Link, queue: Queue) -> None:
         self._link = link
         self._queue = queue
@@ -89,10 +93,12 @@ class Receiver:
 
     @property
     def is_busy(self) -> bool:
+        """Whether there are consumers, held messages or unsent outcomes."""
         return bool(self._consumers or self._held or self._outcomes)
 
     @property
     def is_settling(self) -> bool:
+        """Whether some outcomes are not yet known to be durable."""
         return bool(self._outcomes or self._settling)
 
     async def attach(self, sink: Sink, attach: pb.Attach) -> int:
@@ -142,6 +148,7 @@ class Receiver:
             self._flush_soon()
 
     def settle(self, held: Held, kind: Kind) -> None:
+        """Queue a message's outcome for the next `flush`, unless it has one already."""
         if self._held.pop((held.entry, held.index), None) is not None:
             key = kind, held.consumer, held.entry
             self._outcomes[key] = self._outcomes.get(key, 0) | 1 << held.index
@@ -160,6 +167,7 @@ class Receiver:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def flush(self) -> None:
+        """Send the queued outcomes, and then the changed credits."""
         self._is_flushing = False
         outcomes, self._outcomes = [*self._outcomes.items()], {}
         for start in range(0, len(outcomes), MAX_OUTCOMES):
@@ -206,6 +214,7 @@ class Receiver:
         self._settling -= 1
 
     def opened(self) -> None:
+        """Attach the consumers again on a new stream, which may lead to a new owner."""
         for number, consumer in self._consumers.items():
             consumer.received, consumer.received_bytes, consumer.last_credit = 0, 0, (0, 0)
             if not self._link.is_pending(consumer.request_id):
@@ -218,6 +227,7 @@ class Receiver:
             consumer.sink.cancelled(response)
 
     def received(self, response: pb.Response) -> None:
+        """Pass deliveries to their consumer, and return those that it cannot take."""
         number, consumer = response.consumer, self._consumers.get(response.consumer)
         for delivery in response.deliveries:
             entry = delivery.ledger_id, delivery.entry_id, delivery.epoch
@@ -257,6 +267,7 @@ class Receiver:
         ]
 
     def ended(self, error: MagnetarError) -> None:
+        """Cancel all consumers and forget the held messages, because the link has ended."""
         consumers, self._consumers = self._consumers, {}
         self._held.clear()
         for consumer in consumers.values():

@@ -123,7 +123,8 @@ def resource_of(target: Page | Action, query: Mapping[str, str]) -> Resource:
     """Return the resource that a request names. Raises InvalidArgument."""
     names = {name: query.get(name, "") for name in target.scope}
     if not target.is_scope_optional and not all(names.values()):
-        raise InvalidArgument(f"the address lacks the parameter {' or '.join(names)}")
+        missing = " and ".join(name for name, value in names.items() if not value)
+        raise InvalidArgument(f"the URL has no value for {missing}; add it to the query string")
     if names.get("namespace"):
         split_namespace(names["namespace"])
     if names.get("tenant"):

@@ -22,6 +22,8 @@ Item = TypeVar("Item")
 
 @dataclass(frozen=True, slots=True)
 class Call:
+    """An authorized request. Its parsers raise Refused or Missing for an invalid value."""
+
     api: AdministrationApi
     subjects: Subjects
     target: Subject | None
@@ -32,11 +34,13 @@ class Call:
 
     @property
     def subject(self) -> Subject:
+        """The subject in the path, for a route that has one."""
         assert self.target is not None
         return self.target
 
     @property
     def version(self) -> int:
+        """The version in the path. `latest` and -1 give `LATEST`."""
         if (text := self.path["version"]) in ("latest", "-1"):
             return LATEST
         if number := _number(text):
@@ -47,16 +51,19 @@ class Call:
 
     @property
     def schema_id(self) -> int:
+        """The schema id in the path."""
         if (number := _number(self.path["id"])) is None:
             raise Missing(Code.SCHEMA_NOT_FOUND, f"no schema has the id {quoted(self.path['id'])}")
         return number
 
     def flag(self, name: str) -> bool:
+        """Return a boolean query parameter, which is false by default."""
         if (text := self.query.get(name, "").lower()) not in ("", "true", "false"):
             raise Refused(Code.BAD_REQUEST, f"invalid {name} {quoted(text)}; use true or false")
         return text == "true"
 
     def page(self, items: Sequence[Item]) -> Sequence[Item]:
+        """Return the items that the query parameters `offset` and `limit` select."""
         found = {}
         for name in ("offset", "limit"):
             text = self.query.get(name) or "-1"
@@ -66,6 +73,7 @@ class Call:
         return items[max(found["offset"], 0) :][: found["limit"] if found["limit"] > 0 else None]
 
     def submitted(self) -> Submitted:
+        """Return the schema in the body. Its type is Avro by default."""
         for name in ("metadata", "ruleSet", "schemaTagsToAdd", "schemaTagsToRemove"):
             value = self.body.get(name)
             if any(value.values()) if isinstance(value, dict) else value:
@@ -87,6 +95,7 @@ class Call:
 
 
 def parsed_body(content: bytes) -> dict[str, Any]:
+    """Return the JSON object in a body. Raises Refused if it is invalid or a list is too long."""
     try:
         body = json.loads(content)
     except (ValueError, RecursionError) as error:

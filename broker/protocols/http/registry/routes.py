@@ -22,6 +22,8 @@ MAX_LISTED_BYTES: Final = 32 << 20
 
 
 class Route(NamedTuple):
+    """A method and path of the API, with the operation that the caller must be allowed."""
+
     method: str
     path: str
     operation: str

@@ -13,9 +13,9 @@ from broker.protocols.mqtt.fields import (
     Reader,
     binary,
     encode_properties,
-    varint,
     varint_at,
 )
+from broker.protocols.varint import varint
 
 WAIT_S = 60
 _BYTE_PROPERTIES = (0x24, 0x25, 0x28, 0x29, 0x2A)

@@ -245,7 +245,7 @@ async def test_without_its_port_the_handler_is_not_imported():
         subprocess.run, [sys.executable, "-c", program], capture_output=True, text=True
     )
 
-    assert "pulsar" not in done.stdout and not done.returncode
+    assert "broker.protocols.pulsar" not in done.stdout and not done.returncode
 
 
 @pytest.mark.parametrize("kind", [1, 2], ids=["shared", "failover"])

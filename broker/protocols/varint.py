@@ -1,0 +1,13 @@
+"""The variable-length integer that Kafka's and MQTT's protocols share."""
+
+from __future__ import annotations
+
+
+def varint(value: int) -> bytes:
+    """Encode an unsigned integer in groups of seven bits, lowest first."""
+    encoded = bytearray()
+    while value > 0x7F:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    encoded.append(value)
+    return bytes(encoded)
