@@ -38,6 +38,8 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class LinkContext:
+    """What the links of one broker share."""
+
     limits: ExchangeLimits
     clock: Clock
     random: Random
@@ -49,7 +51,10 @@ OnResponse = Callable[[Response | MagnetarError], None]
 
 
 class Link(ABC):
-    """Requests wait for their responses across streams, so they must be safe to repeat."""
+    """A stream to a topic's owner, which is opened again when it breaks or the topic moves.
+
+    Requests without a response are sent again on the new stream, so they must be safe to repeat.
+    """
 
     def __init__(self, context: LinkContext, on_closed: Callable[[], None]) -> None:
         self.context = context
@@ -83,16 +88,19 @@ class Link(ABC):
         """Handle a response without a request."""
 
     @abstractmethod
-    def ended(self, error: MagnetarError) -> None: ...
+    def ended(self, error: MagnetarError) -> None:
+        """Handle the end of the link. The pending requests have already failed with `error`."""
 
     def broken(self, error: MagnetarError) -> None:  # noqa: B027
         """Handle the end of a stream that an owner had accepted."""
 
     @property
     def is_busy(self) -> bool:
+        """Whether the link has work. One without work closes after `limits.idle_s`."""
         return bool(self._pending)
 
     def is_final(self, error: MagnetarError) -> bool:
+        """Return whether an error ends the link. After any other, it opens a new stream."""
         return isinstance(error, _FINAL)
 
     async def before_end(self, error: MagnetarError) -> MagnetarError:
@@ -100,10 +108,11 @@ class Link(ABC):
         return error
 
     def touch(self) -> None:
+        """Restart the idle timeout."""
         self._used_s = self.context.clock.monotonic_s()
 
     def send(self, request: Request) -> None:
-        """Send a request that concerns only the current stream."""
+        """Send a request once, without waiting for a response. Drop it if the link is not open."""
         if self.is_open and self._stream is not None:
             self._stream.send(request)
 
@@ -118,9 +127,11 @@ class Link(ABC):
         return request.id
 
     def is_pending(self, request_id: int) -> bool:
+        """Return whether a request still waits for its response."""
         return request_id in self._pending
 
     def forget(self, request_id: int) -> None:
+        """Stop repeating a request, and ignore its response."""
         self._pending.pop(request_id, None)
 
     async def call(self, request: Request) -> Response:
@@ -141,6 +152,7 @@ class Link(ABC):
         return response
 
     def close(self, error: MagnetarError | None = None) -> None:
+        """End the link, and fail its pending requests with `error` or AlreadyClosed."""
         if self.error is None:
             self.error = error = error or AlreadyClosed("the broker is stopping; use another one")
             self._task.cancel()

@@ -40,7 +40,11 @@ class LinkServer:
         self._acceptors[field] = acceptor
 
     async def owner_of(self, name: TopicName, unreachable: str, *, create: bool) -> str:
-        """Return the owner's address, or "" for this broker. It may take the topic over."""
+        """Return the owner's address, or "" for this broker, which may take the topic over.
+
+        `unreachable` is an address to which the link has failed to connect, or "". Raises
+        TopicNotFound if the topic is missing and `create` is false.
+        """
         self.locator.membership.check_serving()
         if self._level() < QUEUES:
             raise NotSupported(
@@ -72,7 +76,7 @@ class LinkServer:
         return LinkSession(respond, self._open)
 
     def accept_own(self, respond: Respond) -> LinkSession:
-        """Accept a link of this broker. It gets the responses in a later turn, as another would."""
+        """Accept a link of this broker. Responses arrive in a later turn of the event loop."""
 
         def respond_soon(response: Response) -> None:
             asyncio.get_running_loop().call_soon(respond, response)

@@ -21,21 +21,26 @@ _log = logging.getLogger(__name__)
 
 
 class Handler(Protocol):
+    """A feature's side of one stream at the owner."""
+
     async def handle(self, request: Request) -> Response | Later | None:
-        """Return the response, or the work that gives it while later requests are handled.
+        """Return the response, or a coroutine that returns it while later requests are handled.
 
         None means that the request has no response, or that the handler sends it.
         """
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Release what the stream holds. It is called once, when the stream ends."""
 
 
 class Stream(Protocol):
-    """The other broker's view of a session."""
+    """The requesting broker's end of a stream to an owner."""
 
-    def send(self, request: Request) -> None: ...
+    def send(self, request: Request) -> None:
+        """Queue a request without blocking."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """End the stream. Requests that were not handled yet may be lost."""
 
 
 Acceptor = Callable[[Open, "LinkSession"], Awaitable[Handler]]
@@ -45,11 +50,15 @@ OpenLink = Callable[[str, Respond, OnEnded], Stream]
 
 
 def failure(error: MagnetarError, request_id: int = 0) -> Response:
+    """Return the response with an error. Without a `request_id`, it ends the stream."""
     return Response(id=request_id, error=to_error(error).SerializeToString())
 
 
 class LinkSession:
-    """A `Stream`. Credit and the other broker's limits bound its queue of requests."""
+    """The owner's end of one stream. It passes the requests to a `Handler` in their order.
+
+    Credit and the other broker's limits bound its queue of requests.
+    """
 
     def __init__(self, respond: Respond, open_handler: Acceptor) -> None:
         self._respond = respond
@@ -63,6 +72,7 @@ class LinkSession:
         self._spawn(self._serve())
 
     def send(self, request: Request) -> None:
+        """Receive a request. Pings and releases bypass the queue."""
         if request.HasField("ping"):
             self.respond(Response())
         elif request.HasField("release"):  # at once, because the other broker closes next
@@ -72,14 +82,17 @@ class LinkSession:
             self._arrived.wake()
 
     def respond(self, response: Response) -> None:
+        """Send a response, unless the session is closed."""
         if not self.closed:
             self._respond(response)
 
     def end(self, error: MagnetarError) -> None:
+        """Send an error to the other broker, and close the session."""
         self.respond(failure(error))
         self.close()
 
     def close(self) -> None:
+        """Drop the queued requests, cancel the running ones, and close the handler."""
         if not self.closed:
             self.closed = True
             self._requests.clear()  # the cancellation takes effect only when `_serve` waits
@@ -89,7 +102,7 @@ class LinkSession:
                 self._handler.close()
 
     def _spawn(self, work: Later, request_id: int = 0) -> None:
-        task = asyncio.get_running_loop().create_task(work, name="queue link")
+        task = asyncio.get_running_loop().create_task(work, name="link request")
         self._tasks[task] = request_id
         task.add_done_callback(self._finished)
 
@@ -101,8 +114,8 @@ class LinkSession:
             task.result().id = request_id
             self.respond(task.result())
         elif not isinstance(error, MagnetarError):
-            _log.error("a request for a queue failed", exc_info=error)
-            self.end(ConnectionFailed("a request failed at the queue's owner; see its log"))
+            _log.error("a request of a link failed", exc_info=error)
+            self.end(ConnectionFailed("a request failed at the topic's owner; see its log"))
         elif request_id:
             self.respond(failure(error, request_id))
         else:

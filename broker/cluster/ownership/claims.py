@@ -36,6 +36,8 @@ RELEASED_AT_ONCE: Final = 64
 
 
 class Claims:
+    """The topics that this broker has claimed, whether or not they are loaded."""
+
     def __init__(
         self,
         me: Callable[[], BrokerRegistration],

@@ -56,11 +56,13 @@ class CutOffWatch:
         return self._store.session_timeout_s / CHECKS_PER_TIMEOUT
 
     async def run(self) -> None:
+        """Check several times per session timeout, until cancelled."""
         while True:
             await self._clock.sleep(self._interval_s)
             await self.check()
 
     async def check(self) -> None:
+        """Check once, and give up if this broker has been cut off for a session timeout."""
         self._checks_alone = self._checks_alone + 1 if await self._is_alone() else 0
         if self._checks_alone == CHECKS_PER_TIMEOUT + 1:
             _log.error(

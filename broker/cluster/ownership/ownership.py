@@ -49,7 +49,8 @@ class ProbeResult(Enum):
 class Probe(Protocol):
     """Checks whether another broker responds."""
 
-    async def probe(self, address: Address, timeout_s: float) -> ProbeResult: ...
+    async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
+        """Connect to a broker and wait up to `timeout_s` for its response."""
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
         """Return whether the broker reports that it is serving and can reach the metadata store."""

@@ -120,6 +120,7 @@ class Placement:
         return eligible(namespace, self._rules.get(namespace, Rule()), brokers)
 
     async def brokers_for(self, topic: str) -> Brokers:
+        """Return the brokers that may serve the topic, after refreshing its placement policies."""
         await self.refresh(topic)
         return self.narrow(topic, self._directory.all())
 

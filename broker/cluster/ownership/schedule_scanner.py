@@ -30,6 +30,8 @@ _log = logging.getLogger(__name__)
 
 
 class ScheduleScanner:
+    """Finds and loads this broker's share of the unowned topics with delayed messages."""
+
     def __init__(
         self,
         store: MetadataStore,

@@ -89,6 +89,7 @@ class TakeoverWatch:
             cancel()
 
     def stop(self) -> None:
+        """Cancel the watches on all topic records."""
         for cancel in self._watches.values():
             cancel()
         self._watches.clear()

@@ -37,6 +37,8 @@ FAILURE_KEPT_S: Final = 60.0
 
 
 class LoadFailure(NamedTuple):
+    """A topic that could not be loaded, with the error's text and the event loop's time."""
+
     name: str
     reason: str
     time_s: float

@@ -43,6 +43,8 @@ Visit = Callable[[str], Awaitable[object]]
 
 
 class TopicScanner:
+    """Scans this broker's share of all topics, and loads those that need maintenance."""
+
     def __init__(
         self,
         store: MetadataStore,

@@ -41,7 +41,10 @@ class _Busy:
 
 
 class Clients:
-    """`commit` is called after a timer has changed something. Other callers commit themselves."""
+    """Handles the events of all clients of one topic.
+
+    It calls `commit` after a timer has changed something. Callers of its methods commit themselves.
+    """
 
     def __init__(
         self,
@@ -68,10 +71,11 @@ class Clients:
 
     @property
     def has_wills(self) -> bool:
+        """Whether any session has a will that is not published yet."""
         return any(one.opened.will for one in self._store.sessions.values())
 
     def loaded(self) -> None:
-        """The connections to the previous owner have ended with it."""
+        """Mark the restored sessions as offline, and start the timers of their wills and expiry."""
         for session in [*self._store.sessions.values()]:
             if session.share:
                 self.subscribing.end_if_unused(session.share)
@@ -81,10 +85,12 @@ class Clients:
             self._check_deadlines(session)
 
     def close(self) -> None:
+        """Cancel the timers of wills and session expiry."""
         for timer in self._timers.values():
             timer.cancel()
 
     def handle(self, connection: RemoteConnection, event: Event) -> None:
+        """Handle a client's event, or queue it until the client's earlier messages are routed."""
         kind, session = event.kind, connection.session
         if session is None and kind != Event.CONNECT:
             if kind == Event.DISCONNECT and (busy := self._busy.get(connection.client_id)):

@@ -28,6 +28,8 @@ _log = logging.getLogger(__name__)
 
 
 class MqttCoordinator:
+    """Serves the MQTT sessions of one topic at its owner. Creating it starts its tasks."""
+
     def __init__(self, host: MqttHost, store: MqttStore, context: MqttContext) -> None:
         self._host = host
         self._store = store
@@ -51,13 +53,16 @@ class MqttCoordinator:
 
     @property
     def connections(self) -> int:
+        """The number of connected clients, at all brokers."""
         return len(self._delivery.online)
 
     @property
     def in_use(self) -> bool:
+        """Whether links, pending messages or wills keep the topic loaded."""
         return bool(self.links or self.intake.pending_bytes) or self.clients.has_wills
 
     def wake(self) -> None:
+        """Start routing, because the log has new messages."""
         self._has_messages.set()
 
     def read_again(self) -> None:
@@ -66,12 +71,14 @@ class MqttCoordinator:
         self._routing.clear_unread()
 
     def maintain(self) -> None:
+        """Close an idle producer, drop expired retained messages, and store the routed ordinal."""
         if not self.connections:
             self.intake.close_if_idle()
         self.clients.subscribing.remove_expired_retained()
         self._journal.commit(always_write=self._store.durable_ordinal < self._store.routed_ordinal)
 
     def close(self, error: MagnetarError) -> None:
+        """Cancel the tasks and timers, and end all links with `error`."""
         self.is_closed = True
         for task in self._tasks:
             task.cancel()
@@ -80,7 +87,10 @@ class MqttCoordinator:
         self.clients.close()
 
     async def accept(self, link: LinkSession) -> BrokerLink:
-        """Wait until the log has been routed as far as the previous owner may have (T1)."""
+        """Return a link's handler, once the messages of the previous owner are routed (T1).
+
+        Raises ConnectionFailed if the topic is on standby.
+        """
         if self._host.standby:
             raise ConnectionFailed(f"{self._host.name}: {self._host.standby}")
         self.links[link] = None
@@ -92,6 +102,7 @@ class MqttCoordinator:
         return BrokerLink(self, link)
 
     def commit(self) -> None:
+        """Send queued messages to the clients that have room, and write the pending changes."""
         self._delivery.flush()
         self._journal.commit()
 
@@ -166,6 +177,7 @@ class BrokerLink:
         self._connections: dict[int, RemoteConnection] = {}
 
     async def handle(self, request: Request) -> Response:
+        """Handle a request's events. It first waits while too many messages are pending."""
         await self._coordinator.intake.until_room()
         connections, handle = self._connections, self._coordinator.clients.handle
         for event in Events.FromString(request.mqtt_events).events:
@@ -192,6 +204,7 @@ class BrokerLink:
             self._link.respond(Response(mqtt_events=part.SerializeToString()))
 
     def close(self) -> None:
+        """Disconnect the link's clients as if their connections had broken."""
         coordinator = self._coordinator
         del coordinator.links[self._link]
         if coordinator.is_closed:

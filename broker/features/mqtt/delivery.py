@@ -29,7 +29,7 @@ class _NotCached(Exception):
 
 
 class Delivery:
-    """Call `flush` after any change, and then commit."""
+    """Sends queued messages to connected clients. After a change, call `flush` and then commit."""
 
     def __init__(self, store: MqttStore, context: MqttContext, journal: Journal) -> None:
         self._store = store
@@ -45,30 +45,35 @@ class Delivery:
         self.log_needed = Waiters()
 
     def is_online(self, session: MqttSession) -> bool:
+        """Return whether a session, or any member of a shared subscription, is connected."""
         if session in self.online:
             return True
         members = self._store.members.get(session.share, ())
         return any(one in self.online for one in members)
 
     def attach(self, connection: RemoteConnection, session: MqttSession) -> None:
+        """Give a session a connection, which is first sent the messages that were in flight."""
         connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
         self.online[session] = connection
         self.wake(session)
 
     def detach(self, session: MqttSession) -> None:
+        """Remove a session's connection. Its messages in flight are kept."""
         self.online.pop(session).session = None
 
     def wake(self, session: MqttSession) -> None:
+        """Make the next `flush` try to send to this session."""
         self._changed[session] = None
 
     def queue(self, session: MqttSession, queued: Queued) -> None:
+        """Append a message to a session's queue. The next `flush` may send it."""
         self._journal.change(queued, session.keeps(queued))
         self._changed[session] = None
 
     # --- the cache
 
     def cache(self, ordinal: int, stored: Stored | None) -> None:
-        """None means that the log no longer has the message."""
+        """Cache a message for sending. None means that the log no longer has it."""
         size_bytes = CACHED_OVERHEAD_BYTES + (stored.message.ByteSize() if stored else 0)
         self._cached_bytes += size_bytes - self._cache.pop(ordinal, (None, 0))[1]
         self._cache[ordinal] = stored, size_bytes
@@ -106,6 +111,7 @@ class Delivery:
     # --- sending
 
     def flush(self) -> None:
+        """Send messages to the sessions that were woken, as far as their flow control allows."""
         changed, self._changed, groups = self._changed, {}, dict[MqttSession, None]()
         for session in changed:
             if (connection := self.online.get(session)) is not None:

@@ -34,7 +34,11 @@ class _Written(NamedTuple):
 
 
 class Intake:
-    """`on_written` is called after each batch, and must lead to a call of `report`."""
+    """Writes the published messages of all clients to the topic's log, one batch at a time.
+
+    It calls `on_written` after each batch. A message stays pending until `report` is called with an
+    ordinal beyond its batch.
+    """
 
     def __init__(
         self, host: MqttHost, context: MqttContext, on_written: Callable[[], None]
@@ -49,16 +53,18 @@ class Intake:
         self._next_sequence_id = self._end_ordinal = self.pending_bytes = 0
 
     def add(self, message: Message, on_done: OnDone) -> None:
+        """Queue a message. `report` later calls `on_done` with the result of its write."""
         self._waiting.append(waiting := _Waiting(message, size_of(message), on_done))
         self.pending_bytes += waiting.size_bytes
         self._added.wake()
 
     async def until_room(self) -> None:
+        """Wait until the pending messages are below `MAX_PENDING_BYTES`."""
         while self.pending_bytes >= MAX_PENDING_BYTES:
             await self._has_room.wait()
 
     def report(self, routed_ordinal: int) -> None:
-        """Report the messages before this ordinal, in their order."""
+        """Call `on_done`, in order, for the messages whose batches lie before this ordinal."""
         while self._written and self._written[0].end_ordinal <= routed_ordinal:
             _, messages, error = self._written.popleft()
             for one in messages:
@@ -67,11 +73,13 @@ class Intake:
         self._has_room.wake()
 
     def close_if_idle(self) -> None:
+        """Close the producer if no message is pending. The next message opens a new one."""
         if self._producer is not None and not self.pending_bytes:
             self._producer.session.close(permanently=True)
             self._producer = None
 
     async def run(self) -> NoReturn:
+        """Write the queued messages until cancelled."""
         while True:
             while not self._waiting:
                 await self._added.wait()
@@ -81,7 +89,9 @@ class Intake:
                 await self._store([one.message for one in taken])
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal
-                if self._host.closing:  # clients repeat their messages, and the next owner a will
+                if (
+                    self._host.closing
+                ):  # clients resend messages, and the next owner publishes wills
                     await asyncio.Event().wait()
             self._written.append(_Written(self._end_ordinal, taken, error))
             self._on_written()

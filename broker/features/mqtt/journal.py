@@ -35,7 +35,10 @@ class RemoteConnection:
 
 
 class Journal:
-    """Call `commit` before the next `await`, because a snapshot would repeat a pending change."""
+    """Collects changes and events, and sends each event once the changes before it are durable.
+
+    Call `commit` before the next `await`, because a snapshot would repeat a pending change.
+    """
 
     def __init__(self, host: MqttHost, store: MqttStore) -> None:
         self._host = host
@@ -47,6 +50,7 @@ class Journal:
         """The events behind each write. The credit of the connections bounds them."""
 
     def change(self, change: MqttChange, is_durable: bool = True) -> None:
+        """Apply a change in memory now. If it `is_durable`, the next commit also writes it."""
         self._store.apply(change)
         if is_durable:
             self._changes.append(change)
@@ -56,10 +60,14 @@ class Journal:
         return self._after_changes[connection.send].events.add(connection=connection.id, **fields)
 
     def send_at_once(self, connection: RemoteConnection, **fields: Any) -> None:
-        """Send an event that depends only on the log."""
+        """Send an event at the next commit, without waiting for a write."""
         self._at_once[connection.send].events.add(connection=connection.id, **fields)
 
     def commit(self, *, always_write: bool = False) -> None:
+        """Write the collected changes, and then send the events that wait for them.
+
+        With `always_write`, the routed ordinal is written even if nothing has changed.
+        """
         changes, self._changes = self._changes, []
         outgoing, self._after_changes = self._after_changes, _Outgoing(Events)
         at_once, self._at_once = self._at_once, _Outgoing(Events)

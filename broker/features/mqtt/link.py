@@ -23,15 +23,21 @@ MAX_PENDING_BYTES: Final = 32 << 20
 
 
 class MqttClient(Protocol):
-    def received(self, event: Event) -> None: ...
+    """A client's connection at this broker, as the link sees it."""
 
-    def end(self, error: MagnetarError) -> None: ...
+    def received(self, event: Event) -> None:
+        """Handle an event from the topic's owner."""
+
+    def end(self, error: MagnetarError) -> None:
+        """Close the connection, because the stream to the owner has ended."""
 
     def resume(self) -> None:
         """Go on reading, because the link has room again."""
 
 
 class MqttLink(Link):
+    """The link that all MQTT clients of one topic share at this broker."""
+
     def __init__(
         self,
         context: LinkContext,
@@ -74,7 +80,7 @@ class MqttLink(Link):
             self._flush()
 
     def has_room(self, client: MqttClient) -> bool:
-        """If it returns False, the client is resumed later."""
+        """Return whether the client may go on reading. If not, its `resume` is called later."""
         if self._pending_bytes >= MAX_PENDING_BYTES:
             self._paused[client] = None
         return self._pending_bytes < MAX_PENDING_BYTES
@@ -113,6 +119,7 @@ class MqttLink(Link):
                 client.received(event)
 
     def broken(self, error: MagnetarError) -> None:
+        """End all connections, and drop their pending events."""
         clients, self._clients, self._paused = self._clients, {}, {}
         self._pending.clear()
         self._events, self._events_bytes, self._pending_bytes = Events(), 0, 0

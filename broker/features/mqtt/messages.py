@@ -20,13 +20,15 @@ _ENVELOPE: Final = bytes([WireProtocol.MQTT])
 
 
 class Stored(NamedTuple):
+    """A message from the log, with its payload and its expiry time."""
+
     message: Message
     expires_ms: int
     """0 means never."""
 
 
 def size_of(message: Message) -> int:
-    """Return at least the size that a message adds to a batch."""
+    """Return an upper bound of the size that a message adds to a batch."""
     size_bytes = message.ByteSize() + OVERHEAD_BYTES
     if texts := len(message.user_properties):  # the envelope may repeat them
         size_bytes += size_bytes - len(message.payload) + PROPERTY_OVERHEAD_BYTES * texts
@@ -36,6 +38,7 @@ def size_of(message: Message) -> int:
 def encode_messages(
     messages: Sequence[Message], producer_name: str, first_sequence_id: int, now_ms: int
 ) -> bytes:
+    """Encode messages as one batch. The fields that only MQTT has go into the envelopes."""
     properties, envelopes = list[dict[str, str] | None](), []
     for one in messages:
         envelope = Message(
@@ -66,9 +69,9 @@ def encode_messages(
 
 
 def heading_at(view: EntryView, index: int) -> Message:
-    """Return what routing needs of a stored message of any protocol.
+    """Return a stored message of any protocol without its payload, for routing.
 
-    A message of another protocol has the QoS of each subscription.
+    A message of another protocol gets the highest QoS, so each subscription's own QoS applies.
     """
     envelope = view.envelope(index, WireProtocol.MQTT)
     try:
@@ -81,7 +84,7 @@ def heading_at(view: EntryView, index: int) -> Message:
 
 
 def with_content(message: Message, view: EntryView, index: int, append_time_ms: int) -> Stored:
-    """Complete the result of `heading_at`."""
+    """Add the payload, properties and expiry to a message that `heading_at` has returned."""
     message.payload = view.payload(index)
     if not message.user_properties:
         pairs = view.properties(index)

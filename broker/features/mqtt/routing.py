@@ -48,6 +48,8 @@ class _Found(NamedTuple):
 
 
 class Routing:
+    """Reads the topic's log, and queues each message for the sessions that subscribe to it."""
+
     def __init__(
         self,
         host: MqttHost,
@@ -185,6 +187,7 @@ class Routing:
             self._take_unread(next(iter(self._unread)))
 
     def clear_unread(self) -> None:
+        """Drop the entries that were read ahead for lagging sessions."""
         self._unread.clear()
         self._unread_bytes = 0
 

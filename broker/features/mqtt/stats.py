@@ -18,7 +18,7 @@ def slowest_session(store: MqttStore) -> tuple[int, str]:
 
 
 def mqtt_stats(store: MqttStore, gaps: Gaps, connections: int, problem: str) -> MqttStats:
-    """Count the sessions, their messages and the retained messages."""
+    """Return the MQTT section of a topic's statistics. Shared subscriptions are not sessions."""
     sessions = [one for one in store.sessions.values() if not one.share]
     floor, slowest = slowest_session(store)
     return MqttStats(

@@ -20,6 +20,8 @@ IF_NEW: Final = 1
 
 
 class Subscribing:
+    """Changes the subscriptions of sessions, and queues the retained messages for new ones."""
+
     def __init__(
         self, store: MqttStore, context: MqttContext, journal: Journal, delivery: Delivery
     ) -> None:
@@ -93,7 +95,7 @@ class Subscribing:
             self._journal.change(Ended(group.id))
 
     def end(self, session: MqttSession) -> None:
-        """End a session. Its shared subscriptions get back what another member may take."""
+        """End a session, and return its undelivered shared messages to their subscriptions."""
         filters = [*session.subscriptions]
         sent = [one for one in session.in_flight.values() if one and one.qos == 1]
         for queued in (*sent, *session.queue):

@@ -21,6 +21,7 @@ class TopicTree(Generic[Value]):
         return bool(self._children) or self._value is not None
 
     def get(self, key: str) -> Value | None:
+        """Return the value of exactly this key, or None. Wildcards are not expanded."""
         node = self
         for level in key.split("/"):
             if (child := node._children.get(level)) is None:
@@ -29,6 +30,7 @@ class TopicTree(Generic[Value]):
         return node._value
 
     def put(self, key: str, value: Value) -> None:
+        """Add a key, or replace its value."""
         node = self
         for level in key.split("/"):
             if level not in node._children:

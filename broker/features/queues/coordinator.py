@@ -51,6 +51,8 @@ _log = logging.getLogger(__name__)
 
 
 class TopologyCoordinator:
+    """Makes all changes to a namespace's topology, at the owner of its internal topic."""
+
     def __init__(self, host: QueueHost, store: QueueStore, context: QueueContext) -> None:
         name = TopicName.parse(host.name)
         self._namespace = f"{name.tenant}/{name.namespace}"
@@ -71,15 +73,20 @@ class TopologyCoordinator:
 
     @property
     def in_use(self) -> bool:
+        """Whether leases, unfinished changes or queues with timers keep the topic loaded."""
         return bool(self.leases or self._finishing or self._has_timers)
 
     def close(self, error: MagnetarError) -> None:
+        """Cancel the background work, and end the links of all brokers with `error`."""
         for task in (*self._tasks, *self._finishing.values()):
             task.cancel()
         self.leases.end_sessions(error)
 
     async def update(self, update: Update) -> Response:
-        """Apply a request. A refusal also waits, because it may rest on a pending change."""
+        """Apply a declaration or deletion, and return once no broker routes without it.
+
+        An error is delayed in the same way, because it may be caused by a change that is pending.
+        """
         change, messages = decode_change(update.change), 0
         try:
             match change.item:
@@ -285,6 +292,7 @@ class TopologySession:
         session.on_release = partial(self._leases.release, self._lease)
 
     async def handle(self, request: Request) -> Later | None:
+        """Grant or renew the lease, note an applied version, or start an update."""
         match request.WhichOneof("kind"):
             case "open":
                 self._leases.grant(self._lease, request.id, self._coordinator.topology.snapshot())

@@ -58,7 +58,10 @@ class _Backlog:
 
 
 class ExchangeDeadLetters(DeadLetters):
-    """Dispatch pauses while too many are pending, which bounds the queue of parts."""
+    """Forwards the dead letters of one queue to its dead-letter exchange.
+
+    Dispatch pauses while too many are pending, which bounds the memory that they use.
+    """
 
     def __init__(
         self,
@@ -83,13 +86,16 @@ class ExchangeDeadLetters(DeadLetters):
 
     @property
     def is_busy(self) -> bool:
+        """Whether any dead letter is still being routed or stored."""
         return self._task is not None or bool(self._backlogs)
 
     @property
     def problem(self) -> str | None:
+        """The error for which dead letters are waiting, or None."""
         return next(iter(self._problems.values()), None)
 
     def close(self) -> None:
+        """Stop forwarding. Pending dead letters stay unacknowledged in the queue."""
         if self._task is not None:
             self._task.cancel()
         for backlog in self._backlogs.values():
@@ -104,6 +110,11 @@ class ExchangeDeadLetters(DeadLetters):
         reason: str,
         done: OnDone,
     ) -> None:
+        """Dead-letter the messages of `mask`, acknowledge them, and then call `done`.
+
+        Without a dead-letter exchange they are discarded, except that expired ones follow the
+        topic's policy `dead_letter_expired`.
+        """
         why = Reason(reason) if reason in [*Reason] else Reason.DELIVERY_LIMIT
         part = _Part(entry, mask, why, self._subscription.epoch, done)
         if self._queue.rules.dead_letter_exchange is not None:

@@ -30,6 +30,8 @@ CHANGES_PER_RESPONSE: Final = 100
 
 @dataclass(eq=False, slots=True)
 class Lease:
+    """One broker's right to route until `end_s`, and the last version that it has applied."""
+
     session: LinkSession
     version: int
     end_s: float = 0.0
@@ -37,6 +39,8 @@ class Lease:
 
 
 class Leases:
+    """The leases that a coordinator has granted. It also writes and distributes the changes."""
+
     def __init__(
         self, store: QueueStore, write: Callable[[QueueRecord, OnDone], None], clock: Clock
     ) -> None:
@@ -55,12 +59,13 @@ class Leases:
         return bool(self._leases)
 
     def add(self, session: LinkSession) -> Lease:
+        """Start sending changes to a broker. Its lease is not valid until `grant` is called."""
         lease = Lease(session, self._version)
         self._leases[lease] = None
         return lease
 
     def grant(self, lease: Lease, request_id: int, snapshot: Iterable[Change] = ()) -> None:
-        """Respond after a write, which shows that this broker is still the owner (Q1)."""
+        """Start or renew a lease, after a write has shown that this broker is the owner (Q1)."""
         lease.end_s = self._clock.monotonic_s() + LEASE_S
         version = self._version
 
@@ -85,17 +90,22 @@ class Leases:
         self._write(record, written)
 
     def applied(self, lease: Lease, version: int) -> None:
+        """Note that a broker has applied the changes up to `version`."""
         lease.version = version
         self._applied.wake()
 
     def release(self, lease: Lease) -> None:
+        """End a lease early, because its broker has stopped using it."""
         lease.is_released = True
         self._leases.pop(lease, None)
         self._applied.wake()
         self.forget_ended()
 
     def forget_ended(self) -> None:
-        """Once no lease is left, store that, so that the next owner need not wait."""
+        """Drop the expired leases of closed links.
+
+        If none is left, store that, so that the next owner need not wait.
+        """
         now_s = self._clock.monotonic_s()
         for lease in [one for one in self._leases if one.session.closed and one.end_s <= now_s]:
             del self._leases[lease]
@@ -134,5 +144,6 @@ class Leases:
                     await self._applied.wait()
 
     def end_sessions(self, error: MagnetarError) -> None:
+        """End the link of each broker with `error`."""
         for lease in [*self._leases]:
             lease.session.end(error)

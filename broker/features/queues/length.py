@@ -70,7 +70,7 @@ class _Sizes:
 
 
 class QueueLength:
-    """The caller must not run the coroutines concurrently."""
+    """The length of one queue. The caller must not run its coroutines concurrently."""
 
     def __init__(self, subscription: Subscription, log: TopicLog, rules: QueueRules) -> None:
         self._subscription = subscription
@@ -86,12 +86,14 @@ class QueueLength:
 
     @property
     def messages(self) -> int:
+        """The number of messages that wait for a consumer."""
         dispatcher, subscription = self._dispatcher, self._subscription
         leaving = subscription.expiry.dead_lettering_messages
         leaving += dispatcher.waiting.messages[Wait.DEAD_LETTER]
         return max(subscription.backlog_messages - dispatcher.in_flight.messages - leaving, 0)
 
     def acknowledged(self, record: Acknowledged) -> None:
+        """Subtract acknowledged messages from the queue's size in bytes."""
         if self._max_bytes is not None:
             self._sizes.acknowledged(record)
 

@@ -39,7 +39,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(eq=False, slots=True)
 class LinkedConsumer:
-    """A consumer at any broker. After it is cancelled, its session keeps what it has received."""
+    """A consumer at any broker. If it is cancelled, it keeps the messages that it has received."""
 
     session: ConsumerSession
     is_exclusive: bool = False
@@ -47,6 +47,8 @@ class LinkedConsumer:
 
 
 class OwnedQueue:
+    """Applies a queue's rules to its topic's subscription, at the topic's owner."""
+
     def __init__(
         self, host: QueueHost, store: QueueStore, subscription: Subscription, context: QueueContext
     ) -> None:
@@ -82,9 +84,11 @@ class OwnedQueue:
         self.follow_policies()
 
     def start(self) -> None:
+        """Start the task that enforces the length limits and the expiry of messages and queue."""
         self._task = asyncio.create_task(self._run(), name="queue timers")
 
     def close(self, error: MagnetarError) -> None:
+        """Stop the timers and the dead letters, and end all links with `error`."""
         if self._task is not None:
             self._task.cancel()
         self.dead_letters.close()
@@ -93,10 +97,12 @@ class OwnedQueue:
 
     @property
     def in_use(self) -> bool:
+        """Whether the topic must stay loaded: it is in memory, or has a timer or dead letters."""
         is_in_memory = bool(self.queue.incarnation)
         return is_in_memory or self._has_deadline or self.dead_letters.is_busy
 
     def follow_policies(self) -> None:
+        """Apply the topic's policies, combined with the queue's rules, to the subscription."""
         base, rules = self.host.policies, self.rules
         ttl_ms = 0 if rules.message_ttl is None else max(rules.message_ttl, ZERO_TTL_MS)
         ttls_ms = [1] if self.queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
@@ -117,6 +123,7 @@ class OwnedQueue:
             self._woken.set()
 
     def maintain(self) -> None:
+        """Check the rules, and keep the link to the coordinator open while there are consumers."""
         if self.consumers:  # they may wait for the dead letters of queues that are not loaded
             self._owners.keep_following(self._namespace)
         self.wake()
@@ -125,10 +132,14 @@ class OwnedQueue:
 
     @property
     def consumers(self) -> int:
+        """The number of consumers of any protocol, without cancelled ones and those for `get`."""
         return len(self._consumers) + len(self.subscription.consumers) - self.linked_sessions
 
     async def before_delivery(self, *, is_consumer: bool) -> None:
-        """Store that the next owner must expect redeliveries, and may delete the queue."""
+        """Durably note that the queue has delivered messages, and whether it has had a consumer.
+
+        The next owner needs this to flag redeliveries and to apply auto-delete.
+        """
         await self.until_unsealed()
         own = self._store.own
         wanted = replace(own, has_delivered=True, had_consumer=own.had_consumer or is_consumer)
@@ -139,17 +150,25 @@ class OwnedQueue:
         self.note_use()
 
     def add(self, consumer: LinkedConsumer) -> None:
+        """Add a consumer. Raises ConsumerBusy, or TopicNotFound if the queue is being deleted."""
         if self._is_deleting:
             raise TopicNotFound(f"queue {quoted(self.queue.name)} is being deleted")
-        first = next(iter(self._consumers), None)
-        if (first and first.is_exclusive) or (consumer.is_exclusive and self.consumers):
+        name, first = quoted(self.queue.name), next(iter(self._consumers), None)
+        if first and first.is_exclusive:
+            raise ConsumerBusy(f"queue {name} has an exclusive consumer; cancel that one first")
+        if consumer.is_exclusive and self.consumers:
             raise ConsumerBusy(
-                f"queue {quoted(self.queue.name)} cannot have an exclusive consumer and another one"
+                f"cannot consume exclusively: queue {name} has other consumers; cancel them first,"
+                " or consume without the exclusive flag"
             )
         self._consumers[consumer] = self._unused_since_s = None
 
     def remove(self, consumer: LinkedConsumer, *, is_leaving: bool = False) -> None:
-        """A consumer that `is_leaving` must be removed again when its messages have returned."""
+        """Stop delivering to a consumer.
+
+        If it `is_leaving`, the next single active consumer waits until it is removed again, which
+        the caller does once its messages have returned.
+        """
         self._consumers.pop(consumer, None)
         self._leaving.pop(consumer, None)
         if is_leaving:
@@ -160,6 +179,7 @@ class OwnedQueue:
         self.wake()
 
     def apply_credit(self, consumer: LinkedConsumer) -> None:
+        """Set a consumer's permits from its limit, unless it is removed or inactive."""
         session, first = consumer.session, next(iter(self._consumers), None)
         if (consumer is first and not self._leaving) or (
             consumer in self._consumers and not self.rules.single_active_consumer
@@ -170,7 +190,10 @@ class OwnedQueue:
     # --- counts and deletion
 
     async def count(self, conditions: Conditions) -> QueueCounts:
-        """Raises ResourceInUse unless the conditions of a deletion hold."""
+        """Return the queue's counts. Raises ResourceInUse unless a deletion's conditions hold.
+
+        If there are conditions and they hold, the queue is sealed for `SEAL_S`.
+        """
         with suppress(MagnetarError):
             await self.subscription.backlog_expiry.run_now()
         counts = QueueCounts(self.length.messages, self.consumers, self.dead_letters.problem or "")
@@ -185,6 +208,7 @@ class OwnedQueue:
 
     @property
     def is_sealed(self) -> bool:
+        """Whether publishes from links and their new consumers wait for a conditional deletion."""
         return self.clock.monotonic_s() < self._sealed_until_s
 
     async def until_unsealed(self) -> None:
@@ -192,10 +216,12 @@ class OwnedQueue:
             await self.clock.sleep(POLL_S)
 
     def note_use(self) -> None:
+        """Restart the time after which a queue without consumers is deleted."""
         if self._unused_since_s is not None:
             self._unused_since_s = self.clock.monotonic_s()
 
     async def delete_if_unused(self) -> None:
+        """Ask the coordinator to delete the queue, unless it has a consumer."""
         if not self.consumers:
             self._is_deleting = True
             self.wake()  # in case this call is cancelled
@@ -204,6 +230,7 @@ class OwnedQueue:
     # --- timers
 
     async def enforce_length(self) -> None:
+        """Drop the oldest messages above the length limits, unless the queue rejects publishes."""
         if self.length.is_limited and not self.rules.rejects_publishes:
             async with self.length_lock:
                 await self.length.drop_head()

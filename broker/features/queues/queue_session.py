@@ -42,6 +42,8 @@ ALL_AGES_MS: Final = -(1 << 40)
 
 
 class QueueSession:
+    """The `Handler` of one link to a queue, with that link's producer and consumers."""
+
     def __init__(
         self,
         queue: OwnedQueue,
@@ -65,6 +67,7 @@ class QueueSession:
         queue.sessions[session] = None
 
     def close(self) -> None:
+        """Close the link's producer and consumers. Unacknowledged messages return to the queue."""
         self._queue.sessions.pop(self._session, None)
         if self._producer is not None:
             self._producer.session.close(permanently=True)
@@ -72,6 +75,7 @@ class QueueSession:
             self._close_consumer(number)
 
     async def handle(self, request: pb.Request) -> pb.Response | Later | None:
+        """Handle a request. Raises NotSupported for a kind that this release does not know."""
         match request.WhichOneof("kind"):
             case "open":
                 return pb.Response(max_batch_bytes=self._queue.host.policies.max_message_size_bytes)

@@ -35,7 +35,10 @@ class _Waiting(NamedTuple):
 
 
 class Appender:
-    """The router's limit on pending bytes bounds the messages."""
+    """Sends the messages for one queue to its owner, with one batch in flight.
+
+    The router's limit on pending bytes bounds the waiting messages.
+    """
 
     def __init__(self, link: Link, queue: Queue) -> None:
         self._link = link
@@ -51,6 +54,7 @@ class Appender:
         return len(self._waiting)
 
     def add(self, message: Message, size_bytes: int, on_done: OnDone) -> None:
+        """Queue a message. `on_done` is called once the owner has stored or refused it."""
         due_ms = self._clock.wall_ms() + message.delay_ms if self._queue.holds_delayed else 0
         self._waiting.append(_Waiting(message, size_bytes, due_ms, on_done))
         if not self._is_busy:
@@ -58,6 +62,7 @@ class Appender:
             asyncio.get_running_loop().call_soon(self._send)
 
     def opened(self, max_batch_bytes: int) -> None:
+        """Start sending, because an owner with this max batch size has accepted the link."""
         self._topic_max_bytes = max_batch_bytes
         if not self._is_busy:
             self._send()
@@ -93,5 +98,6 @@ class Appender:
             one.on_done(None if number < stored else error)
 
     def fail(self, error: MagnetarError) -> None:
+        """Fail the messages that have not been sent."""
         while self._waiting:
             self._waiting.popleft().on_done(error)

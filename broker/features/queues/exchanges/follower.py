@@ -20,10 +20,13 @@ RENEW_S: Final = 1.0
 
 
 def update_request(change: Change, conditions: Conditions | None = None) -> Request:
+    """Return the request that asks the coordinator to make a change."""
     return Request(update=Update(change=encode_change(change), conditions=conditions))
 
 
 class Follower(Link):
+    """The link to a namespace's coordinator. It receives the changes and renews the lease."""
+
     def __init__(
         self,
         context: LinkContext,
@@ -57,10 +60,14 @@ class Follower(Link):
 
     @property
     def is_busy(self) -> bool:
+        """Whether a caller waits for a lease or a response. Renewals do not count."""
         return bool(self._renewed) or any(one != self._renewal for one in self._pending)
 
     def is_final(self, error: MagnetarError) -> bool:
-        """A deleted internal topic is created again only for a request, so its namespace can go."""
+        """Like `Link.is_final`, but retry after TopicNotFound while a caller is waiting.
+
+        Only then is the internal topic created again, so that an unused namespace can be deleted.
+        """
         return super().is_final(error) and not (self.is_busy and type(error) is TopicNotFound)
 
     async def find_owner(self, unreachable: str) -> str:
@@ -76,6 +83,7 @@ class Follower(Link):
         self._granted(self.opened_s, response)
 
     def received(self, response: Response) -> None:
+        """Apply the coordinator's changes, and confirm their version."""
         for change in response.changes:
             self._arriving.apply(decode_change(change))
         if response.version:
@@ -98,6 +106,7 @@ class Follower(Link):
             self._timer.cancel()
 
     def close(self, error: MagnetarError | None = None) -> None:
+        """Release the lease, and end the link."""
         self._lease_end_s = 0.0
         self.send(Request(release=Empty()))
         super().close(error)

@@ -14,7 +14,10 @@ from magnetar.errors import MagnetarError, TopicNotFound
 
 
 class QueueLink(Link):
-    """`on_missing` returns the error for the requests to a queue whose topic is gone."""
+    """Publishes to and consumes from one queue, for all connections of this broker.
+
+    If the queue's topic is gone, `on_missing` chooses the error with which the requests fail.
+    """
 
     def __init__(
         self,
@@ -41,6 +44,7 @@ class QueueLink(Link):
         )
 
     async def count(self, request: Count) -> QueueCounts:
+        """Return the queue's counts. Raises ResourceInUse if the request's conditions fail."""
         self.receiver.flush()
         response = await self.call(Request(count=request))
         return QueueCounts(response.messages, response.consumers, response.dead_letter_problem)

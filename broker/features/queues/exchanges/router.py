@@ -25,6 +25,8 @@ _log = logging.getLogger(__name__)
 
 
 class Router:
+    """Keeps this broker's links to coordinators and queues, and publishes through them."""
+
     def __init__(self, context: LinkContext, locator: QueueLocator) -> None:
         self._context = context
         self._locator = locator
@@ -37,16 +39,18 @@ class Router:
         self._has_room = Waiters()
 
     def close(self) -> None:
+        """End all links. Later requests fail with AlreadyClosed."""
         self._is_closed = True
         for link in (*self._links.values(), *self._followers.values()):
             link.close()
 
     def release_leases(self) -> None:
-        """Spare the next coordinators the wait for this broker's leases."""
+        """Release all leases, so that the next coordinators need not wait for them to expire."""
         for follower in [*self._followers.values()]:
             follower.close()
 
     def follower(self, namespace: str) -> Follower:
+        """Return the link to a namespace's coordinator, creating it on first use."""
         if (found := self._followers.get(namespace)) is None:
             find = partial(self._locator.coordinator_of, namespace)
             forget = partial(self._followers.__delitem__, namespace)
@@ -56,6 +60,7 @@ class Router:
         return found
 
     def link(self, namespace: str, queue: Queue) -> QueueLink:
+        """Return the link to this generation of a queue, creating it on first use."""
         if (found := self._links.get(key := (namespace, queue.name, queue.generation))) is None:
             found = self._links[key] = QueueLink(
                 self._context,
@@ -86,16 +91,21 @@ class Router:
 
     @property
     def is_full(self) -> bool:
+        """Whether the pending messages have reached their limit, so publishers must wait."""
         return self.pending_bytes >= self._context.limits.pending_bytes
 
     async def until_room(self) -> None:
+        """Wait until `is_full` is false."""
         while self.is_full:
             await self._has_room.wait()
 
     def publish(
         self, namespace: str, queues: Sequence[Queue], message: Message, on_done: OnDone
     ) -> None:
-        """Call `on_done` with the first error, once each queue has stored or refused it."""
+        """Send a message to one or more queues. Once all have responded, call `on_done`.
+
+        It gets the first error, or None. A queue that was deleted meanwhile causes no error.
+        """
         size_bytes, missing = message.size_bytes, len(queues)
         failure: MagnetarError | None = None
 
@@ -123,12 +133,15 @@ class Router:
     # --- `Owners`, for the queues and coordinators of this broker
 
     async def topology(self, namespace: str) -> Topology:
+        """Wait for a lease, and return a namespace's topology. Use it before the next `await`."""
         return await self.follower(namespace).topology()
 
     def keep_following(self, namespace: str) -> None:
+        """Keep the link to a namespace's coordinator from closing as idle."""
         self.follower(namespace).touch()
 
     def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None:
+        """Like `publish`, for one queue."""
         self.publish(namespace, [queue], message, on_done)
 
     def _new_link(self, namespace: str, queue: Queue, *, create: bool = False) -> QueueLink:
@@ -137,11 +150,12 @@ class Router:
         return QueueLink(self._context, namespace, queue, find_owner, create=create)
 
     async def create_at_owner(self, namespace: str, queue: Queue) -> None:
+        """Create a queue's topic and subscription at its owner."""
         with closing(self._new_link(namespace, queue, create=True)) as link:
             await link.count(Count())
 
     async def destroy_at_owner(self, namespace: str, queue: Queue) -> None:
-        """Retry after any refusal, because the queue has already lost its bindings (Q4)."""
+        """Delete a queue at its owner. Retry any error, because its bindings are gone (Q4)."""
         while True:
             try:
                 with closing(self._new_link(namespace, queue)) as link:
@@ -156,9 +170,11 @@ class Router:
     async def count_at_owner(
         self, namespace: str, queue: Queue, conditions: Conditions
     ) -> QueueCounts:
+        """Return a queue's counts. Raises ResourceInUse unless `conditions` hold."""
         with closing(self._new_link(namespace, queue)) as link:
             return await link.count(Count(conditions=conditions))
 
     async def delete_queue(self, namespace: str, queue: Queue, conditions: Conditions) -> int:
+        """Ask the coordinator to delete a queue, and return the number of its messages."""
         request = update_request(Change(queue, is_removal=True), conditions)
         return (await self.follower(namespace).call(request)).messages

@@ -15,6 +15,8 @@ from broker.features.queues.routing.table import Table, Timestamp
 
 
 class Reason(StrEnum):
+    """Why a message became a dead letter, as written in the header `x-death`."""
+
     REJECTED = "rejected"
     EXPIRED = "expired"
     MAX_LENGTH = "maxlen"

@@ -15,7 +15,7 @@ _MATCH_MODES: Final = ("all", "any", "all-with-x", "any-with-x")
 
 
 class Matcher:
-    """A fanout exchange, and the base of the others."""
+    """The bindings of a fanout exchange, which all match. Other exchange types subclass it."""
 
     def __init__(self) -> None:
         self.bindings: Bindings = {}
@@ -24,13 +24,17 @@ class Matcher:
         self.bindings[binding] = None
 
     def remove(self, binding: Binding) -> None:
+        """Remove a binding. Raises KeyError if it was not added."""
         del self.bindings[binding]
 
     def match(self, keys: Sequence[str], headers: Table) -> Iterable[Binding]:
+        """Return the bindings that match these routing keys and headers, possibly repeated."""
         return self.bindings
 
 
 class DirectMatcher(Matcher):
+    """Matches the bindings whose routing key equals one of the message's keys."""
+
     def __init__(self) -> None:
         super().__init__()
         self._by_key: dict[str, Bindings] = {}
@@ -119,7 +123,7 @@ class Condition(NamedTuple):
 
     @classmethod
     def parse(cls, arguments: bytes) -> Condition:
-        """Raises InvalidArgument."""
+        """Parse a binding's encoded arguments. Raises InvalidArgument for an unknown `x-match`."""
         table = decode_table(arguments)
         if (mode := table.pop("x-match", "all")) not in _MATCH_MODES:
             raise InvalidArgument(
@@ -130,6 +134,7 @@ class Condition(NamedTuple):
         return cls(mode.startswith("all"), table)
 
     def matches(self, headers: Table) -> bool:
+        """Return whether the headers have all of the values, or any unless `needs_all` is set."""
         return (all if self.needs_all else any)(
             name in headers and (value is None or _is_equal(value, headers[name]))
             for name, value in self.values.items()
@@ -141,6 +146,8 @@ def _is_equal(left: object, right: object) -> bool:
 
 
 class HeadersMatcher(Matcher):
+    """Matches the bindings whose `Condition` holds for the message's headers."""
+
     def __init__(self) -> None:
         super().__init__()
         self._conditions: dict[Binding, Condition] = {}

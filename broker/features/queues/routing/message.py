@@ -63,7 +63,7 @@ _FLAGS: Final = [(one, 0x8000 >> one) for one in Property]
 
 
 def split_properties(data: bytes) -> Fields:
-    """Raises InvalidFrame."""
+    """Split encoded properties into their fields. Raises InvalidFrame."""
     flags, at, fields = int.from_bytes(data[:2], "big"), 2, Fields()
     for name, flag in _FLAGS:
         if flags & flag:
@@ -77,6 +77,7 @@ def split_properties(data: bytes) -> Fields:
 
 
 def join_properties(fields: Fields) -> bytes:
+    """Encode properties with their flags. This is the inverse of `split_properties`."""
     parts = [sum(0x8000 >> name for name in fields).to_bytes(2, "big")]
     for name, value in sorted(fields.items()):
         if name is Property.HEADERS:
@@ -101,15 +102,17 @@ class Properties(NamedTuple):
     size_bytes: int
 
     def changed(self, fields: Fields) -> Properties:
+        """Return a copy with these fields set."""
         return parse_properties(join_properties(self.fields | fields))
 
     def with_headers(self, changed: Mapping[str, Any], *removed: str) -> Properties:
+        """Return a copy with some headers set, and others removed."""
         headers = replace_fields(self.fields.get(Property.HEADERS, b""), changed, *removed)
         return self.changed({Property.HEADERS: headers})
 
 
 def parse_properties(encoded: bytes) -> Properties:
-    """Raises InvalidFrame if they are malformed, and InvalidArgument for an invalid value."""
+    """Decode properties. Raises InvalidFrame if malformed, or InvalidArgument for a bad value."""
     return _parse_cached(encoded) if len(encoded) <= MAX_CACHED_BYTES else _parse(encoded)
 
 
@@ -167,6 +170,8 @@ def properties_of(
 
 
 class Message(NamedTuple):
+    """A message with the exchange and the routing key to which it was published."""
+
     exchange: str
     routing_key: str
     properties: Properties
@@ -174,7 +179,7 @@ class Message(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """At least the size that it adds to a batch."""
+        """An upper bound of the size that the message adds to a batch."""
         names = 4 * len(self.exchange) + 8 * len(self.routing_key)
         return len(self.body) + self.properties.size_bytes + names + OVERHEAD_BYTES
 
@@ -225,6 +230,7 @@ def encode_messages(
 
 @lru_cache(1024)
 def address(exchange: str, routing_key: str) -> bytes:
+    """Encode an exchange and a routing key as two short strings."""
     return short_string(exchange) + short_string(routing_key)
 
 

@@ -15,22 +15,24 @@ _RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
 
 
 def topology_topic(namespace: str) -> TopicName:
+    """Return the internal topic that stores a namespace's exchanges, queues and bindings."""
     return _topic(namespace, TOPOLOGY_TOPIC)
 
 
 def exchange_topic(namespace: str, name: str) -> TopicName:
-    """Return the topic that stands for an exchange in grants, and has its delayed messages."""
+    """Return the topic by which grants name an exchange. It stores any delayed messages."""
     return _topic(namespace, EXCHANGE_PREFIX + _escaped(name))
 
 
 def named_topic(namespace: str, name: str) -> TopicName:
-    """Return the topic of a queue on the bookies. It stands for any queue in grants."""
+    """Return the topic by which grants name a queue. It stores the queue unless it is in memory."""
     if name.startswith(DELAYED_PREFIX):
         return exchange_topic(namespace, name.removeprefix(DELAYED_PREFIX))
     return _topic(namespace, _escaped(name))
 
 
 def queue_topic(namespace: str, queue: Queue) -> TopicName:
+    """Return the topic with a queue's messages. It is non-persistent for a queue in memory."""
     if not queue.incarnation:
         return named_topic(namespace, queue.name)
     local = f"{TEMPORARY_PREFIX}{queue.incarnation}-{queue.generation}-{_escaped(queue.name)}"

@@ -130,6 +130,7 @@ def short_string(text: str) -> bytes:
 
 
 def long_string(content: bytes) -> bytes:
+    """Prefix bytes with their length in four bytes."""
     return _LENGTH.pack(len(content)) + content
 
 

@@ -32,7 +32,10 @@ BUILT_IN: Final = {
 
 
 class Topology:
-    """`queues` also has those that are being created or deleted, which get no messages."""
+    """The exchanges, queues and bindings of a namespace, indexed for routing.
+
+    `queues` includes those that are being created or deleted, which get no messages.
+    """
 
     def __init__(self) -> None:
         self.exchanges = dict(BUILT_IN)
@@ -45,31 +48,37 @@ class Topology:
         return len(self.exchanges) - len(BUILT_IN) + len(self.queues) + self._bindings
 
     def exchange(self, name: str) -> Exchange:
+        """Return an exchange. Raises ResourceNotFound."""
         if (found := self.exchanges.get(name)) is None:
             raise ResourceNotFound(f"no exchange {quoted(name)}; declare it first")
         return found
 
     def queue(self, name: str) -> Queue:
+        """Return a queue that clients may use. Raises ResourceNotFound."""
         if (found := self.active(name)) is None:
             raise ResourceNotFound(f"no queue {quoted(name)}; declare it first")
         return found
 
     def active(self, name: str) -> Queue | None:
+        """Return a queue, or None if it is missing, is not ACTIVE or holds delayed messages."""
         found = self.queues.get(name)
         if found is None or found.state is not QueueState.ACTIVE or found.holds_delayed:
             return None
         return found
 
     def bindings_from(self, exchange: str) -> Bindings:
+        """Return the bindings whose source is this exchange."""
         return matcher.bindings if (matcher := self._from.get(exchange)) else {}
 
     def bindings_to(self, name: str, *, is_exchange: bool = False) -> Bindings:
+        """Return the bindings whose destination is this queue or exchange."""
         return self._to.get((is_exchange, name), {})
 
     def bindings(self) -> Iterator[Binding]:
         return (one for matcher in self._from.values() for one in matcher.bindings)
 
     def snapshot(self) -> list[Change]:
+        """Return the changes that rebuild this topology from an empty one."""
         declared = [one for one in self.exchanges.values() if one.name not in BUILT_IN]
         return [
             *map(Change, declared),
@@ -78,6 +87,7 @@ class Topology:
         ]
 
     def apply(self, change: Change) -> None:
+        """Apply a change that the coordinator has validated."""
         match change.item:
             case Binding() as binding:
                 (self._unbind if change.is_removal else self._bind)(binding)

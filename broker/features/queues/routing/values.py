@@ -27,6 +27,8 @@ class QueueLocked(ConsumerBusy):
 
 
 class MatchType(StrEnum):
+    """The ways in which an exchange matches messages with its bindings."""
+
     DIRECT = "direct"
     FANOUT = "fanout"
     TOPIC = "topic"
@@ -35,6 +37,8 @@ class MatchType(StrEnum):
 
 @dataclass(frozen=True)
 class Exchange:
+    """An exchange as it was declared."""
+
     name: str
     type: str = MatchType.DIRECT
     durable: bool = True
@@ -44,7 +48,7 @@ class Exchange:
 
     @cached_property
     def match_type(self) -> MatchType:
-        """Raises NotSupported for an unknown type, and InvalidArgument."""
+        """How the exchange matches. Raises NotSupported for an unknown type, or InvalidArgument."""
         types = ", ".join(MatchType)
         if self.type == DELAYED_TYPE:
             if (found := decode_table(self.arguments).get("x-delayed-type")) not in [*MatchType]:
@@ -85,7 +89,7 @@ class QueueRules:
 
     @classmethod
     def parse(cls, table: Table) -> QueueRules:
-        """Ignore unknown arguments. Raises InvalidArgument."""
+        """Parse a queue's arguments, ignoring unknown ones. Raises InvalidArgument."""
         exchange = _text(table, "x-dead-letter-exchange")
         if (key := _text(table, "x-dead-letter-routing-key")) is not None and exchange is None:
             raise InvalidArgument("x-dead-letter-routing-key needs x-dead-letter-exchange")
@@ -108,10 +112,13 @@ class QueueRules:
 
     @property
     def rejects_publishes(self) -> bool:
+        """Whether a full queue refuses new messages instead of dropping its oldest."""
         return self.overflow == "reject-publish"
 
 
 class QueueState(IntEnum):
+    """Whether a queue is in use, or its owner has yet to create or delete it."""
+
     ACTIVE = 0
     CREATING = 1
     DELETING = 2
@@ -119,6 +126,8 @@ class QueueState(IntEnum):
 
 @dataclass(frozen=True)
 class Queue:
+    """A queue as it was declared, with the state that the coordinator adds."""
+
     name: str
     durable: bool = True
     auto_delete: bool = False
@@ -133,14 +142,17 @@ class Queue:
 
     @cached_property
     def rules(self) -> QueueRules:
+        """The parsed arguments. Raises InvalidArgument."""
         return QueueRules.parse(decode_table(self.arguments))
 
     @property
     def is_temporary(self) -> bool:
+        """Whether the queue is exclusive, or is auto-delete and not durable."""
         return bool(self.holder) or (self.auto_delete and not self.durable)
 
     @property
     def holds_delayed(self) -> bool:
+        """Whether this is the internal queue of a delayed exchange."""
         return self.name.startswith(DELAYED_PREFIX)
 
     @property
@@ -150,8 +162,12 @@ class Queue:
         return self.auto_delete or (rules.expires, rules.dead_letter_exchange) != (None, None)
 
     def check_holder(self, connection: str) -> None:
+        """Raise QueueLocked if the queue is exclusive to another connection."""
         if self.holder and self.holder != connection:
-            raise QueueLocked(f"queue {quoted(self.name)} is exclusive to another connection")
+            raise QueueLocked(
+                f"queue {quoted(self.name)} is exclusive to another connection; use that"
+                " connection, or another name"
+            )
 
     def check_same(self, wanted: Queue) -> None:
         """Raise QueueLocked or ResourceExists unless a declaration agrees with this queue."""
@@ -166,6 +182,8 @@ class Queue:
 
 
 class Binding(NamedTuple):
+    """A route from an exchange to a queue or to another exchange."""
+
     source: str
     destination: str
     routing_key: str = ""
@@ -186,6 +204,8 @@ class Change(FeatureRecord):
 
 
 class QueueCounts(NamedTuple):
+    """The numbers of a queue's messages and consumers, and why its dead letters wait."""
+
     messages: int = 0
     """Without those that consumers have received and not yet acknowledged."""
     consumers: int = 0
