@@ -186,3 +186,25 @@ async def test_kafka_metadata_names_a_live_leader_that_then_takes_the_partition(
 
     async with connected(leader.kafka_address) as raw:
         assert not (await raw.fetch(NAME.local)).error
+
+
+async def test_the_partitions_of_a_silent_owner_move_to_brokers_with_a_kafka_port(monkeypatch):
+    names = [f"{TOPIC}{number}" for number in range(8)]
+    async with (
+        machine() as made,
+        made.broker("b1", **KAFKA) as serving,
+        made.broker("b2") as caller,
+        made.broker("b3", **KAFKA) as owner,
+    ):
+        await until(lambda: all(len(x.broker.directory.all()) == 3 for x in (serving, caller)))
+        for name in names:
+            await owner.broker.parts.locator.open(TopicName.parse(name))
+        silent = owner.broker.parts.membership.me()
+
+        async def probe(_self, address, _timeout_s):
+            return ProbeResult.SILENT if address == silent.address else ProbeResult.ALIVE
+
+        monkeypatch.setattr("broker.protocols.rpc.probe.GrpcProbe.probe", probe)
+        moved = await caller.broker.parts.leaders.report_unreachable(silent, names)
+
+        assert {name: one.broker_id for name, one in moved.items()} == dict.fromkeys(names, "b1")
