@@ -95,6 +95,8 @@ class ManagedLog(LogPositions):
         it.
         """
         self._learned_bytes: dict[LedgerId, int] = {}
+        self._recovered: tuple[LedgerId, ...] = ()
+        self._recovered_append_ms = 0
         self._first_ordinals: dict[LedgerId, int] = {}
         self.state = StateLog(
             owned, ledgers, lambda: self._policy.quorums, state_records, self._fence
@@ -139,6 +141,7 @@ class ManagedLog(LogPositions):
             now_ms = clock.wall_ms()
             await owned.update(lambda record: _with_ended(record, recovered, now_ms, now_ms))
         log = cls(owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced)
+        log._recovered = tuple(recovered)
         # The old owner may have rolled since the id was reserved.
         if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
             log._chain.reserved_id = warm.ledger_id
@@ -229,17 +232,29 @@ class ManagedLog(LogPositions):
             if info.ledger_id == ledger_id and info.entries > 0 and not info.size_bytes:
                 self._learned_bytes[ledger_id] = size_bytes
 
+    def set_recovered_append_time(self, time_ms: int) -> None:
+        """Supply the time of the last append to the ledgers that the previous owner left open.
+
+        Without it, their age counts from their recovery. `maintain` writes it to the record.
+        """
+        self._recovered_append_ms = time_ms
+
     def _with_learned(self, record: TopicRecord) -> TopicRecord:
         return replace(record, ledgers=tuple(map(self._learned, record.ledgers)))
 
     def _learned(self, info: LedgerInfo) -> LedgerInfo:
         """Return the ledger's info, completed with values that the topic record does not have yet.
 
-        The values come from `set_ledger_size` and `note_first_ordinal`. Only the info of a closed
-        ledger is completed.
+        The values come from `set_ledger_size`, `set_recovered_append_time` and
+        `note_first_ordinal`. Only the info of a closed ledger is completed.
         """
         if info.entries == UNKNOWN_ENTRIES:
             return info
+        if (
+            0 < self._recovered_append_ms < info.last_append_ms
+            and info.ledger_id in self._recovered
+        ):
+            info = replace(info, last_append_ms=self._recovered_append_ms)
         size_bytes = info.size_bytes or self._learned_bytes.get(info.ledger_id, 0)
         ordinal = info.first_ordinal or self._first_ordinals.get(info.ledger_id, 0)
         if (size_bytes, ordinal) == (info.size_bytes, info.first_ordinal):

@@ -123,6 +123,8 @@ class TopicState:
                 )
                 continue
             if not entries:
+                if not self.replication.tracking:  # a copy has the append time of its origin
+                    self._log.managed.set_recovered_append_time(self._log.append_time_ms)
                 break
             for entry in entries:
                 prefix, batch = parse_prefix(entry.body)

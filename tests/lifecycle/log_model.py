@@ -174,7 +174,7 @@ class Log:
     def expired(self, now_ms: int, crashed_ms: int, *, compacted: bool) -> set[int]:
         """Return the messages whose whole ledgers are beyond the retention.
 
-        The retention time of a ledger that was open at a crash counts from its recovery.
+        In a replicated topic, the age of a ledger that was open at a crash counts from the crash.
         """
         policies = self.policies
         if self.was_refilled or (self.has_group and not policies.retention_minutes):

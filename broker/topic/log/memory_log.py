@@ -173,6 +173,9 @@ class MemoryLog(LogPositions):
     def note_first_ordinal(self, ledger_id: LedgerId, ordinal: int) -> None:
         """Do nothing. An in-memory log need not store the number of a segment's first message."""
 
+    def set_recovered_append_time(self, time_ms: int) -> None:
+        """Do nothing, because a log in memory is never recovered."""
+
     def set_ledger_size(self, ledger_id: LedgerId, size_bytes: int) -> None:
         """Do nothing, because the sizes of segments are always known."""
 

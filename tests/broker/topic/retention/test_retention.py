@@ -53,6 +53,21 @@ async def test_retention_keeps_consumed_ledgers_by_age_and_size() -> None:
         assert await kept(node) == 0
 
 
+async def test_the_age_of_a_ledger_that_was_open_at_a_crash_counts_from_its_last_append() -> None:
+    policies = TopicPolicies(retention_minutes=10)
+    async with world() as made:
+        node = await made.broker(policies=policies)
+        await (await Publisher.open(node, "p")).publish(b"0")
+        await made.kill(node)
+        node = await made.broker("b2", policies=policies)
+        node.clock.wall_offset_ms = 9 * 60_000
+        await kept(node)
+        assert await kept(node) == 1
+
+        node.clock.wall_offset_ms = 11 * 60_000
+        assert await kept(node) == 0
+
+
 async def test_retention_bytes_bound_what_is_kept() -> None:
     async with world() as made:
         policies = TopicPolicies(retention_minutes=-1, retention_bytes=100)
