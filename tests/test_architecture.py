@@ -110,3 +110,24 @@ def test_modules_that_the_architecture_documents_name_exist() -> None:
     ]
 
     assert missing == []
+
+
+def test_the_broker_has_few_entries_and_the_architecture_explains_each_group() -> None:
+    text = (REPOSITORY / "ARCHITECTURE.md").read_text()
+    broker = REPOSITORY / "broker"
+    entries = [one for one in broker.iterdir() if one.name != "__pycache__"]
+    groups = ("cluster", "features", "service", "topic")
+    folders = [one.parent.name for x in groups for one in (broker / x).glob("*/__init__.py")]
+
+    assert len(entries) <= 14
+    assert [x.name for x in entries if f"`broker/{x.name}" not in text] == ["__init__.py"]
+    assert [one for one in folders if f"`{one}/`" not in text] == []
+
+
+def test_no_two_classes_of_the_broker_share_a_vague_name() -> None:
+    vague = re.compile(r"^class _?(Session|Connection|Link|Refusal)\b", re.M)
+    files = (REPOSITORY / "broker").rglob("*.py")
+
+    names = [name for one in files for name in vague.findall(one.read_text())]
+
+    assert sorted(names) == sorted(set(names))

@@ -1,7 +1,7 @@
 """The types and names that handlers, features and topics share. Nothing here does I/O.
 
 - `requests`: the requests, responses and callbacks of producers and consumers.
-- `transactions`: the ids and states of transactions.
+- `transactions`: the identity and the state of a transaction.
 - `half_messages`: messages that wait for a commit or a rollback.
 - `internal_topics`: the names of the topics that brokers keep for themselves.
 - `refusal`: the error that carries a wire protocol's own code.
