@@ -139,6 +139,8 @@ class SubscribedTopic(NamedTuple):
 
 
 class AssignedMember(NamedTuple):
+    """A member of a group whose partitions the coordinator assigns."""
+
     member_id: str
     instance_id: str
     client_id: str = ""

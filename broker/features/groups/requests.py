@@ -71,6 +71,7 @@ class OffsetRequests:
         ]
 
     async def describe(self, principal: Principal, name: TopicName) -> TopicDescription:
+        """Return a topic's partitions and creation time, without loading it."""
         await self._authorize(principal, LOOKUP, Resource.of(name))
         return await self._leaders.describe(name)
 
@@ -92,6 +93,7 @@ class OffsetRequests:
     async def find_coordinator(
         self, principal: Principal, namespace: Resource, group: str
     ) -> BrokerRegistration | None:
+        """Return the broker that coordinates a group, or None if no broker can now."""
         await self._authorize(principal, CONSUME, _group_resource(namespace, group))
         name = await self._leaders.coordinator_topic(_topic(namespace, topic_of(group)))
         return await self._leaders.leader_of(name)

@@ -41,6 +41,7 @@ class GroupStore:
 
     @property
     def names(self) -> set[str]:
+        """The groups that have a generation, members or commits."""
         return {*self.groups, *self.members, *self.commits}
 
     @property

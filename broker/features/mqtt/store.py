@@ -36,6 +36,8 @@ Subscribers = dict["MqttSession", Subscribed]
 
 
 class MqttSession:
+    """The stored state of one client id, or of one shared subscription."""
+
     __slots__ = (
         "id",
         "in_flight",
@@ -119,6 +121,7 @@ class MqttStore:
         self._parts: list[bytes] = []
 
     def restore(self, record: MqttChanged) -> None:
+        """Apply a stored list of changes, once its last part has been replayed."""
         if record.is_first:  # an earlier owner may have stopped between two parts
             self._parts = []
         self._parts.append(record.data)

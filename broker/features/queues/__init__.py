@@ -4,6 +4,8 @@ A *queue* is a topic with the shared subscription `queue`, and with rules. Clien
 reach it through a *link*, which is a stream between their broker and the owner.
 docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 
+- `requests`: authorizes the requests of clients, at any broker.
+- `feature`: plugs a queue, or a namespace's topology, into a topic.
 - `context`: what these classes need from their topic and their broker.
 - `link_acceptor`: opens the queue or the topology that a link asks for.
 - `coordinator`: changes a namespace's topology, and keeps the brokers' copies up to date.

@@ -64,6 +64,7 @@ class QueueStore:
                 self.own = record
 
     def open_topology(self) -> Topology:
+        """Return the topology, creating an empty one on first use."""
         if self.topology is None:
             self.topology = Topology()
         return self.topology

@@ -138,6 +138,7 @@ class ExchangeRequests:
     # --- exchanges
 
     async def exchange(self, principal: Principal, namespace: str, name: str) -> Exchange:
+        """Return an exchange's declaration."""
         await self._on_exchange(principal, "exchanges.get", namespace, name)
         async with self.in_time():
             return (await self.router.topology(namespace)).exchange(name)
@@ -208,6 +209,7 @@ class ExchangeRequests:
     # --- queues
 
     def new_queue_name(self, prefix: str = GENERATED_PREFIX) -> str:
+        """Return a random name with this prefix."""
         return f"{prefix}{self._random.getrandbits(128):032x}"
 
     async def check_queue(
@@ -292,6 +294,7 @@ class ExchangeRequests:
     async def count(
         self, principal: Principal, namespace: str, name: str, connection: str = ""
     ) -> QueueCounts:
+        """Count a queue's messages and consumers. With a connection, this counts as a use."""
         link = await self.link(principal, "queues.get", namespace, name, connection)
         async with self.in_time():
             return await link.count(Count(is_use=bool(connection)))
@@ -305,6 +308,7 @@ class ExchangeRequests:
     async def purge(
         self, principal: Principal, namespace: str, name: str, connection: str = ""
     ) -> int:
+        """Delete the messages that no consumer holds, and return their number."""
         link = await self.link(principal, "queues.purge", namespace, name, connection)
         async with self.in_time():
             return await link.purge()

@@ -202,6 +202,7 @@ class TransactionRequests:
     async def find_coordinator(
         self, principal: Principal, namespace: Resource, transactional_id: str
     ) -> BrokerRegistration | None:
+        """Return the broker that coordinates a transactional id, or None if none can now."""
         name = await self._topic_of(principal, namespace, transactional_id)
         return await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
 
@@ -244,6 +245,7 @@ class TransactionRequests:
     async def group_participant(
         self, principal: Principal, namespace: Resource, group: str
     ) -> Participant:
+        """Return the participant that stores a group's pending offsets, at its coordinator."""
         name = await self.group_topic(principal, namespace, group)
         topic = await self._leaders.open_hidden(name)
         return topic.features.open(Transactions).open_participant()

@@ -90,6 +90,7 @@ class TransactionStore:
         return replace(stored, producer=following, previous=info.producer)
 
     def forget_outcomes(self, kept: int) -> None:
+        """Forget the oldest finished transactions, until `kept` remain."""
         while len(self.outcomes) > kept:
             self.outcomes.popitem(last=False)
 

@@ -57,6 +57,7 @@ class Fetched(NamedTuple):
 
     @property
     def offsets(self) -> range:
+        """All offsets of the entry, including those of removed messages."""
         return range(self.entry.first_ordinal, self.entry.end_ordinal)
 
     def whole_batch(self) -> tuple[memoryview, EntryHeader] | None:
@@ -99,6 +100,7 @@ class Fetcher:
 
     @property
     def end_offset(self) -> int:
+        """The offset after the last stored message."""
         return self._log.end_ordinal
 
     def readable_end(self, committed: bool) -> int:
@@ -113,13 +115,16 @@ class Fetcher:
 
     @property
     def is_in_use(self) -> bool:
+        """Whether a client waits for messages, or has fetched within `IN_USE_S`."""
         return bool(self.waiting) or self._clock.monotonic_s() < self._in_use_until_s
 
     def wake(self) -> None:
+        """Call the callbacks in `waiting`."""
         for callback in self.waiting:
             callback()
 
     async def start_offset(self) -> int:
+        """Return the lowest offset that a fetch may ask for."""
         self._host.refuse_if_closing()
         self._host.touch()
         run = self._log.compacted_run

@@ -45,6 +45,8 @@ class _Behind(NamedTuple):
 
 
 class BacklogSummary:
+    """Reports the backlog of each hold of one topic."""
+
     def __init__(self, log: TopicLog, holds: Holds, compactor: Compactor) -> None:
         self._log = log
         self._holds = holds

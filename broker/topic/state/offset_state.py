@@ -36,6 +36,7 @@ class OffsetState:
         """The smallest number of messages between two marks, except for the last."""
 
     def appended(self, batch: Buffer, append_time_ms: int) -> None:
+        """Note the highest timestamp of a batch that is appended or replayed."""
         time_ms = append_time_ms
         if batch[VERSION_AT] != FORMAT_VERSION:
             chosen_ms = max_timestamp_ms(batch, parse_header(batch))
@@ -45,6 +46,7 @@ class OffsetState:
             self.latest_ms = time_ms
 
     def checkpoint_restored(self, append_time_ms: int) -> None:
+        """Take a checkpoint's append time as the highest timestamp, unless there is an index."""
         if not self.is_indexed:
             self.latest_ms = append_time_ms
 

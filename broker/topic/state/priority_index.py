@@ -46,6 +46,8 @@ FORMAT: Final = RecordFormat(PrioritiesMarked, _write, {KIND: _read})
 
 
 class PriorityIndex:
+    """Which entries have messages of each priority above 0."""
+
     __slots__ = ("_bitmaps", "_changed", "last", "priorities")
 
     def __init__(self) -> None:
@@ -59,6 +61,7 @@ class PriorityIndex:
         """The newest entry of each priority."""
 
     def stored(self, ledger_id: int, entry_id: int, batch: Buffer, header: EntryHeader) -> None:
+        """Index an entry that was stored or replayed."""
         if header.flags & Flag.PRIORITIES:
             for priority in {*EntryView(batch, verify=False).numbers(Flag.PRIORITIES)} - {0}:
                 self.apply(PrioritiesMarked(priority, ledger_id, entry_id >> 3, _bit(entry_id)))
@@ -77,6 +80,7 @@ class PriorityIndex:
         self.last[priority] = record.ledger_id, 8 * len(bitmap) - 9 + bitmap[-1].bit_length()
 
     def has(self, priority: int, key: Key) -> bool:
+        """Return whether an entry has a message of this priority."""
         bitmap, at = self._bitmaps.get(priority, {}).get(key[0], b""), key[1] >> 3
         return at < len(bitmap) and bool(bitmap[at] >> (key[1] & 7) & 1)
 
@@ -105,6 +109,7 @@ class PriorityIndex:
         self.priorities = sorted(self._bitmaps, reverse=True)
 
     def changes(self) -> list[PrioritiesMarked]:
+        """Return the records of what has changed since the last call."""
         changed, self._changed = self._changed, {}
         return [one for key, start in changed.items() for one in self._records(*key, start)]
 

@@ -13,6 +13,8 @@ MAX_BITMAP_BYTES = 1 << 16
 
 
 class Writer:
+    """Builds one record in `out`, beginning with its version and kind."""
+
     __slots__ = ("out",)
 
     def __init__(self, kind: int) -> None:
@@ -75,6 +77,8 @@ class Writer:
 
 
 class Reader:
+    """Reads the fields of one record in order. Raises CorruptRecord if it is truncated."""
+
     __slots__ = ("at", "data")
 
     def __init__(self, data: bytes) -> None:

@@ -59,6 +59,7 @@ class Ranges:
         return self._firsts[at] - 1 if at >= 0 and ordinal < self._ends[at] else ordinal
 
     def between(self, first: int = 0, end: int = NONE_OPEN) -> Iterator[tuple[int, int]]:
+        """Yield the set's ranges, cut to the ordinals from `first` up to `end`."""
         for at in range(bisect_right(self._ends, first), bisect_left(self._firsts, end)):
             yield max(self._firsts[at], first), min(self._ends[at], end)
 
@@ -126,6 +127,8 @@ class OpenTransaction:
 
 
 class TransactionState:
+    """The open transactions of one topic, and the ordinals of its aborted messages."""
+
     __slots__ = (
         "_by_producer",
         "_ended",
@@ -218,6 +221,7 @@ class TransactionState:
                 del self._by_producer[info.producer.producer_id]
 
     def forget_below(self, ordinal: int) -> None:
+        """Forget the aborts and release times of deleted messages."""
         self.released.forget_below(ordinal)
         if self.aborted and self.aborted.first < ordinal:
             self.known_from = max(self.known_from, ordinal)
@@ -226,11 +230,13 @@ class TransactionState:
     # --- recovery
 
     def restore(self, record: ParticipantRecord) -> None:
+        """Apply a record while the topic loads."""
         self.apply(record)
         if isinstance(record, TransactionEnded):
             self._ended.add(record.transaction_id)
 
     def checkpointed(self) -> None:
+        """Forget the ended transactions, since no replay reaches their entries any more."""
         self._ended.clear()
 
     def replayed(self, transaction_id: int, first: int, end: int) -> bool:
@@ -246,6 +252,7 @@ class TransactionState:
         return True
 
     def loaded(self) -> None:
+        """Find the first open ordinal after the replay."""
         self._writing = dict(sorted(self._writing.items(), key=lambda pair: pair[1]))
         self.open_from = next(iter(self._writing.values()), NONE_OPEN)
 
