@@ -6,6 +6,8 @@ An MQTT topic is the key of a message. docs/adr/0064-mqtt-sessions-live-at-one-o
 reasons.
 
 - `reasons`: MQTT 5's reason codes. `events_pb2` has what brokers send to the owner, and get back.
+- `requests`: authorizes clients, at any broker.
+- `feature`: plugs the sessions into their topic.
 - `context`: what these classes need from their topic and their broker.
 - `link`: carries the events of a broker's clients to the owner. `link_acceptor` accepts it there.
 - `coordinator`: connects the parts, and serves the link of each broker.
@@ -16,4 +18,6 @@ reasons.
 - `routing`: matches the log's messages with the subscriptions.
 - `delivery`: sends queued messages, and handles their acknowledgements.
 - `journal`: writes changes, and holds back what depends on them.
+- `store`, `records`: the stored sessions and retained messages. `stats` reports them.
+- `topic_tree`: matches MQTT topics with filters.
 """

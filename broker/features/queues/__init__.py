@@ -1,4 +1,4 @@
-"""The owner's side of a queue, and of a namespace's exchanges and bindings.
+"""Exchanges, queues and bindings.
 
 A *queue* is a topic with the shared subscription `queue`, and with rules. Clients of any broker
 reach it through a *link*, which is a stream between their broker and the owner.
@@ -14,4 +14,7 @@ docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 - `queue_session`: serves the requests of one link to a queue.
 - `length`: counts the messages of a queue, and enforces its limits.
 - `dead_letters`: publishes rejected, expired and delayed messages to an exchange.
+- `records`: the state records of a topology and of a queue.
+- `exchanges`: the side of the broker to which a client is connected.
+- `routing`: exchanges, queues and bindings as values.
 """
