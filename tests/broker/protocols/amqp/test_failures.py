@@ -170,7 +170,7 @@ async def test_a_dead_letter_waits_for_a_full_queue(cluster, raw, monkeypatch):
     await raw.publish("r", b"a", b"b")
 
     async def waits():
-        return cluster.loaded("r")[1].queues.own.dead_letters.problem
+        return cluster.loaded("r")[1].features.get(Queues).own.dead_letters.problem
 
     await eventually(waits)
     await raw.consume("full", no_ack=True)
@@ -360,7 +360,7 @@ async def test_a_queue_ends_with_what_an_operator_deletes(cluster, raw, what):
 
 async def test_a_publish_to_a_queue_whose_topic_is_gone_is_not_confirmed(cluster, raw):
     cluster.nodes[0].broker.parts.router.link(
-        "public/default", cluster.loaded("q")[1].queues.own.queue
+        "public/default", cluster.loaded("q")[1].features.get(Queues).own.queue
     ).close()
     await (await cluster.sdk()).admin.topics.delete("q", force=True)
 
