@@ -33,7 +33,7 @@ It applies only to a user who has had `PROMPT_REFUSALS` failed logins in the las
 MAX_REASON_CHARACTERS: Final = 1_000
 
 
-class _Refusal(NamedTuple):
+class _WrongPassword(NamedTuple):
     until_s: float
     reason: str
     peers: tuple[str, ...]
@@ -52,7 +52,7 @@ class WrongPasswords:
         self._versioned = [one for one in providers if isinstance(one, Versioned)]
         self._limits = limits
         self._clock = clock
-        self._refusals: OrderedDict[str, _Refusal] = OrderedDict()
+        self._refusals: OrderedDict[str, _WrongPassword] = OrderedDict()
         self._failures = Recent(clock, limits.refused_s, limits.cached)
 
     def key(self, credentials: Credentials) -> str:
@@ -88,7 +88,7 @@ class WrongPasswords:
         ):
             refusals.popitem(last=False)
         peers = last.peers if last and last.until_s > now_s else ()
-        refusals[key] = _Refusal(
+        refusals[key] = _WrongPassword(
             now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer)
         )
         for number in range(PROMPT_REFUSALS):

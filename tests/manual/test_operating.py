@@ -5,7 +5,7 @@ from __future__ import annotations
 import aiohttp
 import pytest
 
-from broker.topic import topic_state
+from broker.topic.state.record_table import RecordTable
 from magnetar import Client, __version__
 from magnetar.errors import MagnetarError
 from tests.broker.records import decode
@@ -24,7 +24,7 @@ async def test_a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_up
         )
 
     with monkeypatch.context() as older:
-        older.setattr(topic_state, "decode", lambda data: decode(data[:1] + b"\xff" + data[2:]))
+        older.setattr(RecordTable, "decode", lambda _, data: decode(data[:1] + b"\xff" + data[2:]))
         await server.restart()
         with pytest.raises(MagnetarError, match="unknown version or kind of state record"):
             await server.node.broker.existing_topic(FIRST_PARTITION)

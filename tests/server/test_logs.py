@@ -37,12 +37,10 @@ def stream() -> Iterator[io.StringIO]:
 def test_a_record_is_a_line_with_time_level_and_place(stream: io.StringIO) -> None:
     configure_logging(LogLevel.INFO, stream)
 
-    logging.getLogger("broker.protocols.rpc.administration.service").info(
-        "CreateTopic from %s", "somebody"
-    )
+    logging.getLogger("broker.service.redrives").info("CreateTopic from %s", "somebody")
 
     assert re.fullmatch(
-        r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO broker\.rpc\.administration\.service: "
+        r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z INFO broker\.service\.redrives: "
         r"CreateTopic from somebody\n",
         stream.getvalue(),
     )

@@ -340,6 +340,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            record = recent.get(entry_id)\n"
             "            if record is None or record.stage == LOGGED:\n",
         ),
+        ("bookie/entry_reader.py", "import PENDING", "import LOGGED, PENDING"),
         workload="log",
     ),
     _mutant(
@@ -542,6 +543,7 @@ CATALOG: tuple[Mutant, ...] = (
         (
             "bookie/log.py",
             "        await self._file.append_and_sync(parts)\n",
+            "        from magnetar.errors import DiskFailure\n"
             "        try:\n            await self._file.append_and_sync(parts)\n"
             "        except DiskFailure:\n            pass\n",
         ),
@@ -1186,7 +1188,7 @@ CATALOG: tuple[Mutant, ...] = (
         (
             "broker/topic/retention/holds.py",
             "(uncompacted := topic.compactor.needed_from) is not None:",
-            "False:",
+            "(uncompacted := None) is not None:",
         ),
         ("broker/topic/retention/retention.py", " or compactor.needed_from is None:", " or True:"),
         workload="compaction",

@@ -1,7 +1,9 @@
-"""Every mutant can be planted, and the result is valid Python."""
+"""Every mutant can be planted, and the result is valid Python without undefined names."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 from tests.sim.mutant_catalog import CATALOG
@@ -10,6 +12,7 @@ from tests.sim.mutants import copy_tree, plant
 
 def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:
     copy_tree(tmp_path)
+    (planted := tmp_path / "planted").mkdir()
 
     for mutant in CATALOG:
         files = {tmp_path / change.file for change in mutant.changes}
@@ -18,4 +21,10 @@ def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:
         for path, text in shipped.items():
             assert path.read_text() != text, mutant.name
             compile(path.read_text(), str(path), "exec")
+            (planted / f"{mutant.name}.{path.name}").write_text(path.read_text())
             path.write_text(text)
+
+    # A NameError would make a seed fail, without showing that the simulator finds the defect.
+    command = [sys.executable, "-m", "ruff", "check", "--isolated", "--select=F821", planted]
+    checked = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
+    assert checked.returncode == 0, checked.stdout
