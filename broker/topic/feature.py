@@ -109,10 +109,16 @@ class FeatureTable:
         self.by_record: dict[type, type[TopicFeature]] = {}
 
     def add(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
-        """Register a feature. Raises ValueError if one of its kinds of records is taken."""
+        """Register a feature. Raises ValueError if a record's kind is taken, or its class wrong."""
+        types = types_of(feature.records)
+        if plain := [one.__name__ for one in types if not issubclass(one, FeatureRecord)]:
+            raise ValueError(
+                f"the state records {plain} would be skipped when a topic loads; make them"
+                " subclass FeatureRecord"
+            )
         self.records.add(feature.records)
         self.factories[feature] = create
-        self.by_record.update(dict.fromkeys(types_of(feature.records), feature))
+        self.by_record.update(dict.fromkeys(types, feature))
 
 
 class TopicFeatures:

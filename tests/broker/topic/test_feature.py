@@ -178,6 +178,20 @@ def test_a_kind_of_record_has_one_owner(kind):
     assert [*table.factories] == [Groups]
 
 
+def test_a_record_that_no_replay_would_pass_to_its_feature_is_refused():
+    class Plain:
+        pass
+
+    class Forgetful(Bookmarks):
+        records = Bookmarks.records._replace(types=BookmarkSet | Plain)
+
+    table = FeatureTable()
+
+    with pytest.raises(ValueError, match=r"\['Plain'\].* subclass FeatureRecord"):
+        table.add(Forgetful, Forgetful)
+    table.add(Bookmarks, Bookmarks)
+
+
 def test_the_core_names_no_protocol_and_no_coordinator():
     named = re.compile("kafka|amqp|rabbit|mqtt|coordinator", re.IGNORECASE)
     files = [*Path(broker.topic.__file__).parent.rglob("*.py")]
