@@ -4037,7 +4037,7 @@ Global___DiagnoseReply: _TypeAlias = DiagnoseReply  # noqa: Y015
 
 @_typing.final
 class ListTopicUsageRequest(_message.Message):
-    """The fields of the remaining messages of this section are described in broker.monitoring."""
+    """The fields of this section's remaining messages are described in broker.service.monitoring."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
