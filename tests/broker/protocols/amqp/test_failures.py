@@ -7,6 +7,9 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from broker.access.rules import CONSUME
+from broker.api.requests import SYSTEM
+from broker.cluster.links.link_pb2 import Attach
 from broker.features.queues.feature import Queues
 from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.queues.owned_queue import OwnedQueue
@@ -20,6 +23,7 @@ from magnetar.errors import ConnectionFailed, ConsumerBusy, ResourceInUse
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
+from tests.broker.protocols.amqp.test_returned_messages import BODIES, Sink
 from tests.client.resizing.keyed import WAIT_MS
 
 NAMESPACE = "persistent://public/default"
@@ -136,6 +140,36 @@ async def test_the_next_owner_does_not_repeat_what_a_channel_holds(cluster, raw,
     assert await raw.bodies() == [b"c"]
     await raw.consume("dead")
     assert await raw.bodies() == [b"b"]
+
+
+@pytest.mark.parametrize("how", ["abandon", "unload", "kill"])
+@pytest.mark.parametrize("lost", ["pause", "returns"])
+async def test_the_owner_changes_while_a_consumer_returns_messages(
+    cluster, raw, monkeypatch, how, lost
+):
+    await raw.publish("q", *BODIES)
+    survivor = await cluster.add()
+    link = await survivor.broker.exchanges.link(SYSTEM, CONSUME, "public/default", "q")
+    settle, arrived = QueueSession._settle, asyncio.Event()
+
+    async def lose(self, request):
+        if bool(request.outcomes) == (lost == "returns") and not arrived.is_set():
+            arrived.set()
+            await asyncio.Event().wait()
+        await settle(self, request)
+
+    monkeypatch.setattr(QueueSession, "_settle", lose)
+    sink = Sink([4], refused={2})
+    number = await link.receiver.attach(sink, Attach())
+    link.receiver.offer(number)
+
+    async with asyncio.timeout(WAIT_MS / 1000):
+        await arrived.wait()
+        await (cluster.kill(cluster.nodes[0]) if how == "kill" else cluster.reload("q", how))
+        await sink.has_all.wait()
+        await link.receiver.cancel(number)
+
+    assert sink.bodies == BODIES
 
 
 @HOW
