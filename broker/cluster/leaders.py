@@ -97,12 +97,14 @@ class Leaders:
     ) -> dict[str, BrokerRegistration]:
         """Probe a leader that did not respond, and return the topics that now have another one.
 
-        A leader that responds to the probe keeps its topics. This method raises no error.
+        A leader keeps its topics if it responds to the probe, or has stayed registered for too long
+        to be dead. This method raises no error.
         """
         moved: dict[str, BrokerRegistration] = {}
         if self._is_me(leader):
             return moved
-        if (result := await self._ownership.probe(leader)) is ProbeResult.ALIVE:
+        result = await self._ownership.probe(leader)
+        if result is ProbeResult.ALIVE or self._ownership.is_alive_but_unreachable(leader):
             return moved
         remaining = iter(topics)
 

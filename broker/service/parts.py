@@ -186,7 +186,15 @@ class BrokerParts:
         self.cut_off = CutOffWatch(store, directory.all, probe, clock, random, registry.abandon_all)
         delegate = partial(delegate_takeover, context.connect)
         self.ownership = Ownership(
-            me, self.membership.brokers, directory, placement, probe, delegate, clock, limits
+            me,
+            self.membership.brokers,
+            directory,
+            placement,
+            probe,
+            delegate,
+            clock,
+            limits,
+            lambda: store.session_timeout_s,
         )
         self.memory_topics = MemoryTopics(
             me,

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import zlib
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
@@ -87,9 +86,23 @@ PROBE_KEPT_S: Final = 1.0
 """How long `refuses_connections` reuses the result of a probe."""
 REFUSAL_TIMEOUT_S: Final = 0.3
 """How long `refuses_connections` waits for a probe. A refusal takes one round trip."""
+UNREACHABLE_AFTER_SESSIONS: Final = 2
+"""A broker that stays registered while it fails probes for this many session timeouts is alive."""
 
 Delegate = Callable[[BrokerRegistration, str, str], Awaitable[None]]
 """Asks a broker to take a topic over from the owner at the given address."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Probed:
+    """The last probe of a broker."""
+
+    result: ProbeResult
+    at_s: float
+    since_s: float
+    """When the probes began to have this result."""
+    is_unreachable: bool
+    """Whether they have failed for longer than a dead broker stays registered."""
 
 
 class TakeoverLimiter:
@@ -156,8 +169,10 @@ class Ownership:
         delegate: Delegate,
         clock: Clock,
         limits: BrokerLimits,
+        session_timeout_s: Callable[[], float],
     ) -> None:
         self._me = me
+        self._session_timeout_s = session_timeout_s
         self._delegate = delegate
         self._clock = clock
         self._skipped_until_s: dict[str, float] = {}
@@ -169,8 +184,8 @@ class Ownership:
         self._placement = placement
         self._probe = probe
         self._probes: SharedCalls[str, ProbeResult] = SharedCalls()
-        self._last_probes: dict[str, tuple[ProbeResult, float]] = {}
-        """The result and time of the last probe of each registered broker, by incarnation."""
+        self._last_probes: dict[str, _Probed] = {}
+        """The last probe of each registered broker, by incarnation."""
         self._limits = limits
         self._limiter = TakeoverLimiter(limits, clock)
         self.takeovers_total = 0
@@ -267,26 +282,52 @@ class Ownership:
         return self._remember(broker, await self._probes.join(broker.incarnation, probe))
 
     async def refuses_connections(self, broker: BrokerRegistration, *, probe: bool) -> bool:
-        """Return whether nothing listens at another broker's address. A slow broker never refuses.
+        """Return whether another broker seems dead because nothing listens at its address.
 
-        It probes at most once per `PROBE_KEPT_S`. If `probe` is false, it does so only to confirm
-        an earlier refusal.
+        A slow broker never does, nor one that `is_alive_but_unreachable`. This probes at most once
+        per `PROBE_KEPT_S`. If `probe` is false, it does so only to confirm an earlier refusal.
         """
-        result, at_s = self._last_probes.get(broker.incarnation, (ProbeResult.ALIVE, -math.inf))
-        is_old = self._clock.monotonic_s() - at_s >= PROBE_KEPT_S
+        last = self._last_probes.get(broker.incarnation)
+        result = ProbeResult.ALIVE if last is None else last.result
+        is_old = last is None or self._clock.monotonic_s() - last.at_s >= PROBE_KEPT_S
         if is_old and (probe or result is ProbeResult.REFUSED):
             try:
                 async with asyncio.timeout(REFUSAL_TIMEOUT_S):
                     result = await self.probe(broker)
             except TimeoutError:
                 result = self._remember(broker, ProbeResult.SILENT)
-        return result is ProbeResult.REFUSED
+        return result is ProbeResult.REFUSED and not self.is_alive_but_unreachable(broker)
+
+    def is_alive_but_unreachable(self, broker: BrokerRegistration) -> bool:
+        """Return whether a broker has failed probes for longer than a dead one stays registered.
+
+        The fault is then in its address, its certificate or the network. It may be unable to reach
+        this broker too, so the two would take each other's topics for ever.
+        """
+        last = self._last_probes.get(broker.incarnation)
+        return last is not None and last.is_unreachable
 
     def _remember(self, broker: BrokerRegistration, result: ProbeResult) -> ProbeResult:
         if broker.incarnation not in self._last_probes:
             for gone in self._last_probes.keys() - {x.incarnation for x in self._directory.all()}:
                 del self._last_probes[gone]
-        self._last_probes[broker.incarnation] = result, self._clock.monotonic_s()
+        now_s = since_s = self._clock.monotonic_s()
+        limit_s = UNREACHABLE_AFTER_SESSIONS * self._session_timeout_s()
+        last = self._last_probes.get(broker.incarnation)
+        # A healthy broker is silent now and then, so two silences far apart are unrelated.
+        if last is not None and last.result is result:
+            is_related = result is ProbeResult.REFUSED or now_s - last.at_s < limit_s
+            since_s = last.since_s if is_related else now_s
+        is_unreachable = result is not ProbeResult.ALIVE and now_s - since_s >= limit_s
+        if is_unreachable and not self.is_alive_but_unreachable(broker):
+            _log.warning(
+                "cannot reach broker %s at %s, although it stays registered (probes: %s); check its"
+                " advertised address, its certificate and the firewall",
+                broker.broker_id,
+                broker.address,
+                result.value,
+            )
+        self._last_probes[broker.incarnation] = _Probed(result, now_s, since_s, is_unreachable)
         return result
 
     async def _hand_to_successor(

@@ -144,6 +144,55 @@ async def test_an_owner_that_accepts_connections_again_keeps_its_topic(nodes):
     assert (await leaders.leader_of(NAME)).broker_id == "b2"
 
 
+def much_later(node):
+    """Let more time pass than a dead broker can stay registered."""
+    now_s = node.clock.monotonic_s() + 3 * node.session.session_timeout_s
+    node.clock.monotonic_s = lambda: now_s
+
+
+async def test_an_owner_that_refuses_for_longer_than_a_session_lasts_keeps_its_topic(nodes, caplog):
+    asked, leaders = nodes[0], nodes[0].broker.parts.leaders
+    asked.probe.result = ProbeResult.REFUSED
+    assert await leaders.is_here(NAME)
+
+    for _ in range(2):
+        much_later(asked)
+        assert (await leaders.leader_of(NAME)).broker_id == "b2"
+
+    with pytest.raises(NotOwner):
+        await leaders.open(NAME)
+    assert caplog.text.count("cannot reach broker b2 at 127.0.0.1:7002") == 1
+
+
+async def test_an_owner_that_was_unreachable_and_has_responded_since_can_be_replaced(nodes):
+    asked, leaders = nodes[0], nodes[0].broker.parts.leaders
+    here = []
+
+    for result in ("refused", "refused", "alive", "refused"):
+        asked.probe.result = ProbeResult(result)
+        much_later(asked)
+        here.append(await leaders.is_here(NAME))
+
+    assert here == [True, False, False, True]
+
+
+@pytest.mark.parametrize("is_constant", [True, False], ids=["all the time", "twice"])
+async def test_calls_move_no_topic_of_an_owner_that_is_silent_but_stays_registered(
+    nodes, is_constant
+):
+    asked, leaders = nodes[0], nodes[0].broker.parts.leaders
+    asked.probe.result, owner = ProbeResult.SILENT, nodes[1].broker.parts.membership.me()
+    start_s = asked.clock.monotonic_s()
+    for sessions in range(4) if is_constant else (0, 3):
+        now_s = start_s + sessions * asked.session.session_timeout_s
+        asked.clock.monotonic_s = lambda now_s=now_s: now_s
+        await leaders.report_unreachable(owner, [])
+
+    moved = await leaders.report_unreachable(owner, [TOPIC])
+
+    assert [*moved] == ([] if is_constant else [TOPIC])
+
+
 @pytest.fixture
 async def survivors(monkeypatch):
     """Two real brokers. A third has died as the owner of TOPIC, and the first has group `g`."""
