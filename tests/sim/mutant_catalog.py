@@ -726,6 +726,7 @@ CATALOG: tuple[Mutant, ...] = (
         (
             "broker/topic/schedule/schedule.py",
             "            if runs != list(core.runs.values()):\n                bound = after",
+            "                continue\n"
             "            if len(runs) > len(core.runs):\n                bound = after",
         ),
         workload="cluster",
@@ -1147,7 +1148,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "compaction_drops_last_message",
         "C2: the run may end before the messages that it replaces",
-        ("broker/topic/compaction/survivors.py", "        kept |= pinned & ~entry.removed\n", ""),
+        (
+            "broker/topic/compaction/survivors.py",
+            "        kept |= pinned & ~entry.removed\n        if not kept:\n",
+            "        if not kept:\n            return None\n        if not kept:\n",
+        ),
         workload="compaction",
     ),
     _mutant(

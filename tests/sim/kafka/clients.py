@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from itertools import product
 from typing import NamedTuple
 
 from broker.cluster.ownership.ownership import Decision, Verdict
@@ -164,7 +165,18 @@ class Mover(Client):
         if not self.world.healed:
             name = self.random.choice((TOPIC, *[TopicName.parse(topic_of(GROUP)).full] * 2))
             address = Address(self.random.choice(self.world.brokers).name, BROKER_PORT)
-            await call(self.network, address, partial(take, name))
+            # A coordinator without bookies must confirm no commit that its successor lacks (K5).
+            is_cut_off = name != TOPIC and self.random.random() < 0.3
+            others = [one.name for one in self.world.brokers if one.name != address.host]
+            pairs = [*product(others, (one.name for one in self.world.bookies))] * is_cut_off
+            for pair in pairs:
+                self.world.fabric.block(*pair)
+            try:
+                await self.clock.sleep(0.3 * is_cut_off)
+                await call(self.network, address, partial(take, name))
+            finally:
+                for pair in pairs:
+                    self.world.fabric.unblock(*pair)
 
 
 async def take(name: str, there) -> None:
