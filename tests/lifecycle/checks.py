@@ -78,7 +78,9 @@ def _check_messages(
 ) -> None:
     world.require_committed(backlog, subscription)
     copies = Counter((number_of(one), one.properties.get("redriven.from")) for one in backlog)
-    twice = [number for (number, _), count in copies.items() if count > 1]
+    # A compacted topic appends a value again if an older one of its key has followed it (G11).
+    repeated = subscription.topic.ahead_of_refill if subscription.topic.compacted_keys else ()
+    twice = [number for (number, _), count in copies.items() if count > 1 + (number in repeated)]
     require(not twice, MANUAL, f"{subscription.topic} has stored twice: {listed(twice)}")
     for message in backlog:
         number = number_of(message)

@@ -82,6 +82,8 @@ class Topic:
     is_resized: bool = False
     layout: int = field(default_factory=_LAYOUTS.__next__)
     """A number that differs between topics of one name, and changes with the partitions."""
+    ahead_of_refill: set[int] = field(default_factory=set)
+    """The messages that a restored site stored before its peer sent older ones back."""
     compacted_keys: set[str] = field(default_factory=set)
     """The keys that were compacted. Each has a value until the topic is truncated."""
     sent: set[int] = field(default_factory=set)

@@ -59,7 +59,9 @@ async def restore(world: World, site: Site) -> None:
     if begins_alone:
         for topic in open_topics(world):
             if topic.name in backup.model.topics:
+                sent = {*topic.sent}
                 await world.publish(topic, 7)
+                topic.ahead_of_refill |= topic.sent - sent
         await world.close_producers()
         await world.standby.start()
     if world.standby:
