@@ -1,4 +1,4 @@
-"""Validates role names."""
+"""Validates role names, and builds the roles that are confined to a tenant."""
 
 from __future__ import annotations
 
@@ -8,6 +8,21 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 
 MAX_ROLE_BYTES: Final = 1_024
+TENANT_PREFIX: Final = "tenant:"
+
+
+def tenant_role(tenant: str, name: str) -> str:
+    """Return the role of a tenant's user or group. It has no rights outside that tenant."""
+    return f"{TENANT_PREFIX}{tenant}/{name}"
+
+
+def split_role(role: str) -> tuple[str, str]:
+    """Return the tenant to which a role is confined, or "", and its name within that tenant."""
+    if role.startswith(TENANT_PREFIX):
+        tenant, _, name = role.removeprefix(TENANT_PREFIX).partition("/")
+        if tenant and name:
+            return tenant, name
+    return "", role
 
 
 def check_roles(roles: Iterable[str], stored: Collection[str] = ()) -> None:

@@ -165,7 +165,8 @@ class AccessControl:
         if self._grants_cache is None:
             return []
         grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
-        return sorted({one.topic for one in grants if one.topic and one.role in principal.roles})
+        roles = principal.names_in(resource.tenant)
+        return sorted({one.topic for one in grants if one.topic and one.role in roles})
 
     async def _refusal(
         self, principal: Principal, operation: str, resource: Resource
@@ -180,10 +181,11 @@ class AccessControl:
         assert self._grants_cache is not None
         if principal.token_id and await self._grants_cache.is_revoked(principal.token_id):
             return Unauthorized("the token was revoked; get a new one")
-        role, roles = principal.role, {*principal.roles}
+        role, roles = principal.role, principal.names_in("")
         if roles & self._superusers:
             return None
-        if operation == METRICS and self._metrics_roles and not roles & self._metrics_roles:
+        is_restricted = bool(self._metrics_roles or principal.tenant)  # they name all tenants
+        if operation == METRICS and is_restricted and not roles & self._metrics_roles:
             return NotPermitted(
                 f"role {role!r} may not read the metrics; they are restricted to superusers and"
                 " the roles given with --metrics-role"
@@ -191,6 +193,11 @@ class AccessControl:
         is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
         if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
             return None
+        if principal.tenant and (need is Need.CLUSTER or resource.tenant != principal.tenant):
+            return NotPermitted(
+                f"role {role!r} may not do {operation} on {resource}: it has rights only within the"
+                f" tenant {principal.tenant}; use a user of the cluster"
+            )
         if need is Need.CLUSTER or not resource.tenant:
             for_peer = f", and --replication-role {quote(f'{role}={resource.tenant}')} allows it"
             return NotPermitted(
@@ -203,7 +210,8 @@ class AccessControl:
         self, principal: Principal, need: Need, operation: str, resource: Resource
     ) -> NotPermitted | None:
         assert self._grants_cache is not None
-        role, roles, authorizer = principal.role, {*principal.roles}, self._authorizer
+        role, authorizer = principal.role, self._authorizer
+        roles = principal.names_in(resource.tenant)
         decision = authorizer and await authorizer.decide(principal, need, operation, resource)
         if authorizer and decision is False:
             return NotPermitted(

@@ -22,6 +22,7 @@ from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
 from metadata.layouts import Layout
+from tenants.roles import split_role
 
 REDRIVE_TIMEOUT_S = 30.0
 WHOLE_ENTRY = -1
@@ -114,6 +115,31 @@ class Principal:
     def roles(self) -> tuple[str, ...]:
         """The caller's role and groups. The caller has their combined permissions."""
         return (self.role, *self.groups) if self.role else ()
+
+    @property
+    def tenant(self) -> str:
+        """The tenant to which the caller is confined, or "" if it is not confined."""
+        return split_role(self.role)[0]
+
+    @property
+    def name(self) -> str:
+        """The caller's role without its tenant."""
+        return split_role(self.role)[1]
+
+    def names_in(self, tenant: str) -> set[str]:
+        """Return the names by which a tenant's grants match the caller. "" means the cluster.
+
+        A role that is confined to the tenant matches with and without its prefix. One that is
+        confined to another tenant never matches.
+        """
+        if self.tenant not in ("", tenant):
+            return set()
+        names: set[str] = set()
+        for role in self.roles:
+            home, name = split_role(role)
+            if home in ("", tenant):
+                names.update((role, name))
+        return names
 
     def has_roles_of(self, other: Principal) -> bool:
         """Return whether these credentials may replace the other's on an open stream."""

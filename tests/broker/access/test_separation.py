@@ -187,3 +187,21 @@ async def test_the_command_in_a_refusal_can_be_pasted(made, role) -> None:
             "persistent://shop/a/a;date",
         ]
         assert await words("tenants/shop") == [role, "admin", "--tenant", "shop"]
+
+
+async def test_a_tenants_role_has_no_rights_outside_its_tenant(made) -> None:
+    confined = "tenant:shop/root"
+    async with (
+        made.broker("b1", access=access(superusers=("root", confined))) as node,
+        client(node, "root") as root,
+        client(node, confined) as user,
+    ):
+        await root.admin.tenants.create("bank", admin_roles=["root", confined])
+        await root.admin.tenants.create("shop", admin_roles=["root"])
+
+        assert not await user.admin.namespaces.list("shop")
+        with pytest.raises(Unauthorized, match="only within the tenant shop"):
+            await user.admin.namespaces.list("bank")
+        with pytest.raises(Unauthorized, match="only within the tenant shop"):
+            await user.admin.tenants.list()
+        assert (await get(node, "/metrics", bearer(confined)))[0] == 403
