@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hmac
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,12 +16,17 @@ from magnetar.users import hash_of, matches, normalized, read_users
 
 
 class UsersFileProvider:
-    """Checks passwords against a users file. The user name is the role."""
+    """Checks passwords against a users file. The user name is the role.
+
+    The right password is hashed once per line of the file, so rechecking a connection is cheap.
+    """
 
     def __init__(self, path: str, limits: AuthenticationLimits) -> None:
         self._path = Path(path)
         self._users = ReloadedFile(self._path, read_users)
-        self._users.read()
+        self._read = self._users.read()
+        self._verified: dict[str, bytes] = {}
+        """For each hash in the file, a digest of the password that has matched it."""
         self._threads = ThreadPoolExecutor(limits.hashing_threads, "argon2")
 
     def accepts(self, credentials: Credentials) -> bool:
@@ -38,10 +44,16 @@ class UsersFileProvider:
 
     def _check(self, credentials: Credentials) -> Identity | None:
         name = normalized(credentials.username)
-        hashed = self._users.read().get(name)
+        if (users := self._users.read()) is not self._read:
+            known = self._verified.copy()  # another thread may add to it
+            self._read, self._verified = users, {x: known[x] for x in users.values() if x in known}
+        hashed = users.get(name)
         if hashed is None:
             hash_of(credentials.password)  # so that the time does not reveal which users exist
             return None
-        if not matches(hashed, credentials.password):
-            raise Unauthorized(WRONG_PASSWORD)
+        digest = hmac.digest(hashed.encode(), credentials.password.encode(), "sha256")
+        if not hmac.compare_digest(self._verified.get(hashed, b""), digest):
+            if not matches(hashed, credentials.password):
+                raise Unauthorized(WRONG_PASSWORD)
+            self._verified[hashed] = digest
         return Identity(name)

@@ -144,10 +144,8 @@ class KafkaConnection(asyncio.Protocol):
                 await self._login.start()
                 while not self._login.is_done:
                     await self._handle_next()
-            while True:
-                for _ in range(REQUESTS_PER_TURN):
-                    await self._handle_next()
-                await yield_to_loop()
+            principal = self._client.credentials.principal_for(self)
+            await self._client.broker.while_authenticated(principal, self._handle_all())
         except AlreadyClosed:
             pass
         except FAILURES as error:
@@ -158,6 +156,12 @@ class KafkaConnection(asyncio.Protocol):
                 self._transport.abort()
         except Exception:
             _log.exception("a request of Kafka client %s failed", self._client.address)
+
+    async def _handle_all(self) -> None:
+        while True:
+            for _ in range(REQUESTS_PER_TURN):
+                await self._handle_next()
+            await yield_to_loop()
 
     async def _handle_next(self) -> None:
         frame = await self._next_frame()

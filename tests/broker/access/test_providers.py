@@ -12,6 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from broker.access.opening import providers_of
+from broker.access.providers import users_file
 from broker.access.providers.oidc import OidcProvider
 from broker.access.providers.token_keys import TokenKeysProvider
 from broker.settings import AccessSettings, AuthenticationLimits, LdapSettings, OidcSettings
@@ -245,6 +246,30 @@ def users(file: Path, *arguments: str, given: str = "") -> str:
         .invoke(app, ["users", *arguments, "--file", str(file)], given, catch_exceptions=False)
         .stdout
     )
+
+
+async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypatch) -> None:
+    users(file := tmp_path / "users", "set", "ann", given="first\n")
+    provider, hashed, matches = (
+        users_file.UsersFileProvider(str(file), AuthenticationLimits()),
+        [],
+        users_file.matches,
+    )
+    monkeypatch.setattr(
+        users_file, "matches", lambda *given: not hashed.append(given[1]) and matches(*given)
+    )
+    first = Credentials(username="ann", password="first")
+
+    await provider.identify(first)
+    users(file, "set", "bob", given="other\n")
+    assert (await provider.identify(first)).role == "ann"
+    assert hashed == ["first"]
+
+    with pytest.raises(Unauthorized):
+        await provider.identify(Credentials(username="ann", password="wrong"))
+    users(file, "set", "ann", given="second\n")
+    with pytest.raises(Unauthorized):
+        await provider.identify(first)
 
 
 async def test_passwords_of_a_file(made: Machine, tmp_path: Path) -> None:

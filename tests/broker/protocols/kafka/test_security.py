@@ -11,8 +11,10 @@ from confluent_kafka import Producer
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, groups, records
+from broker.settings import AuthenticationLimits
 from tests.broker.access.guarded import KEY, access, client, prepare
 from tests.broker.access.test_providers import users
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.certificates import Authority
@@ -90,6 +92,22 @@ async def test_confluent_kafka_uses_tls_with_a_password_or_a_certificate(made, t
     async with made.broker("b1", access=settings, tls=own, **KAFKA) as node:
         await publish(node, **tls, **{"security.protocol": "SSL"})
         await publish(node, **tls, **plain, **{"security.protocol": "SASL_SSL"})
+
+
+async def test_a_connection_that_only_reads_ends_with_its_user(made, tmp_path):
+    users(file := tmp_path / "users", "set", "root", given="secret\n")
+    settings = access(users_file=str(file), limits=AuthenticationLimits(cache_s=1))
+    async with (
+        made.broker("b1", access=settings, **KAFKA) as node,
+        connected(node.kafka_address) as raw,
+    ):
+        assert not (await raw.log_in("root", "secret")).error
+        await raw.create("t")
+
+        users(file, "delete", "root")
+
+        with pytest.raises(ConnectionError):
+            await eventually(lambda: raw.fetch("t"), "closed")
 
 
 async def test_without_a_login_nothing_is_served_and_frames_are_small(node):
