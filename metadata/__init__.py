@@ -32,6 +32,7 @@ Repositories:
 - `topic_generations`: notifies watchers when topics are created or deleted
 - `tenants`: tenants, namespaces and policies
 - `revoked_tokens`: the ids of revoked access tokens
+- `users`: the users of tenants and of the cluster
 - `cluster`: the cluster's id, and the secret key that its servers share
 - `bookies`, `brokers`: the running processes
 - `peers`: the other clusters in geo-replication

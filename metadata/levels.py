@@ -83,6 +83,8 @@ ABORTED_INPUTS: Final = 13
 """The format version from which a subscription stores the inputs of aborted transactions."""
 REPLICATED_VALUES: Final = 13
 """The format version from which clusters compare and exchange the values of compacted topics."""
+STORED_USERS: Final = 13
+"""The format version that adds the users that are stored in the cluster."""
 RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
 LEVEL: Final = 13

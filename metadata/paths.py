@@ -3,6 +3,8 @@
     /cluster                                    the cluster's id and key
     /key-confirmations/STAGE-PROCESS            a process knows this stage of a key rotation
     /held-level                                 the data format in use before a rolling upgrade
+    /users/cluster/BB/USER                      a user of the cluster
+    /users/tenants/TENANT/BB/USER               a user of a tenant
     /peers                                      this cluster's name, and its peers
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
@@ -55,6 +57,7 @@ CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
 HELD_LEVEL: Final = "/held-level"
 PEERS: Final = "/peers"
+TENANT_USERS: Final = "/users/tenants"
 CLUSTER_POLICIES: Final = "/policies/cluster"
 REVOKED_TOKENS: Final = "/policies/revoked-tokens"
 TENANTS: Final = "/tenants"
@@ -198,6 +201,15 @@ def schema_id(folder: str, number: int) -> str:
 
 def schema_id_counter(folder: str) -> str:
     return f"{folder}/state/next"
+
+
+def users_of(tenant_name: str) -> str:
+    """Return the folder of a tenant's users, or of the cluster's. It has a subfolder per bucket."""
+    return f"{TENANT_USERS}/{encode_name(tenant_name)}" if tenant_name else "/users/cluster"
+
+
+def user(tenant_name: str, name: str) -> str:
+    return f"{users_of(tenant_name)}/{zlib.crc32(name.encode()) & 0xFF:02x}/{encode_name(name)}"
 
 
 def operation(key: str) -> str:

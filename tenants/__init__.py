@@ -11,6 +11,8 @@ Modules, in reading order:
 - `permissions`: grants and revokes permissions
 - `roles`: validates role names
 - `grants`: caches permissions and revoked tokens for access control
+- `users`: changes and caches stored users
+- `passwords`: hashes their passwords
 - `record_cache`: a cache of metadata records, invalidated by watches
 - `clusters`: names this cluster, and registers peer clusters for geo-replication
 - `shared_settings`: synchronizes policies and permissions with peer clusters

@@ -46,6 +46,7 @@ from metadata.tenants import (
     TenantRepository,
 )
 from metadata.topics import TopicRepository
+from metadata.users import UserRepository
 from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import Level, TopicPolicies, check_names, checked_from_store, checked_to_store
@@ -129,6 +130,7 @@ class TenantAdministration:
             tuple(allowed_clusters),
             tuple(sorted((properties or {}).items())),
         )
+        await self._delete_users(name)  # left by an interrupted deletion
         try:
             await self._tenants.create(record)
         except AlreadyExists:
@@ -209,7 +211,10 @@ class TenantAdministration:
                 yield topic, (await self._topic_record(topic))[0].policies
 
     async def delete_tenant(self, name: str) -> None:
-        """Delete a tenant. Raises ResourceNotFound, or ResourceInUse if it has namespaces."""
+        """Delete a tenant and its users.
+
+        Raises ResourceNotFound, or ResourceInUse if it has namespaces.
+        """
         check_name(name, "tenant")
         try:
             record, _ = await self._tenants.get(name)
@@ -221,6 +226,18 @@ class TenantAdministration:
                 f"tenant {name} has namespaces; delete {', '.join(await self._shown(name))} first"
             ) from None
         await self._marks.mark_shared(name, record.unknown_fields)
+        await self._delete_users(name)
+
+    async def _delete_users(self, tenant: str) -> None:
+        """Delete the users of a tenant that does not exist."""
+
+        async def is_gone() -> bool:
+            with contextlib.suppress(NotFound):
+                await self._tenants.get(tenant)
+                return False
+            return True
+
+        await UserRepository(self._store).delete_all(tenant, is_gone)
 
     async def _shown(self, tenant: str) -> list[str]:
         names = await self._namespaces.list(tenant)

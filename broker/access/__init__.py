@@ -10,6 +10,7 @@ Modules, in reading order:
 - `authenticator`: verifies credentials through the providers, and caches the results
 - `authorizer`: asks a custom authorization provider, and caches the results
 - `providers`: one verifier for each kind of credentials, such as tokens or passwords
+- `stored_identity`: notices that a logged-in stored user was changed or deleted
 - `wrong_passwords`: a cache of rejected passwords
 - `broker_tokens`: the tokens with which brokers authenticate to each other
 - `context`: remembers on whose behalf the current task works

@@ -18,13 +18,16 @@ from broker.access.rules import (
     Need,
     Resource,
 )
+from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.tenants import Grant
+from metadata.users import UserRecord, Verifier
 from tenants.grants import GrantCache
+from tenants.users import UserCache
 
 if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens
@@ -52,7 +55,9 @@ class AccessControl:
         replication_roles: Collection[tuple[str, str]] = (),
         protect_limits: bool = False,
         authorizer: Authorizer | None = None,
+        users: UserCache | None = None,
     ) -> None:
+        self._users = users
         self._authorizer = authorizer
         self._metrics_roles = frozenset(metrics_roles)
         self._replication_roles = frozenset(replication_roles)
@@ -98,6 +103,21 @@ class AccessControl:
             credentials=credentials,
         )
 
+    async def find_user(self, login_name: str, tenant: str) -> UserRecord | None:
+        """Return the stored user that a login name means on a connection to `tenant`.
+
+        Raises the metadata store's error if a record cannot be read.
+        """
+        return None if self._users is None else await self._users.find(login_name, tenant)
+
+    def principal_of_user(self, peer: str, user: UserRecord, verifier: Verifier) -> Principal:
+        """Return the principal of a user that has proved that it knows the verifier's password.
+
+        `check` refuses the principal once that verifier is removed or the groups change.
+        """
+        found = StoredIdentity.of(user, verifier)
+        return Principal(peer, found.role, groups=found.groups, identity=found)
+
     async def has_changed(self, principal: Principal) -> bool:
         """Return whether the principal's credentials are now invalid or give different roles.
 
@@ -120,9 +140,11 @@ class AccessControl:
         return "" if self._brokers is None else self._brokers.header(principal)
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Register a callback for changes of grants, tenant administrators or revoked tokens."""
+        """Register a callback for changes of grants, administrators, users or revoked tokens."""
         if self._grants_cache is not None:
             self._grants_cache.on_change(callback)
+        if self._users is not None:
+            self._users.on_change(callback)
 
     def stop(self) -> None:
         """Cancel the metadata watches and the credential checks in progress."""
@@ -130,6 +152,8 @@ class AccessControl:
             self._authenticator.stop()
         if self._grants_cache is not None:
             self._grants_cache.stop()
+        if self._users is not None:
+            self._users.stop()
 
     async def check(self, principal: Principal, operation: str, resource: Resource) -> None:
         """Authorize an operation.
@@ -181,6 +205,12 @@ class AccessControl:
         assert self._grants_cache is not None
         if principal.token_id and await self._grants_cache.is_revoked(principal.token_id):
             return Unauthorized("the token was revoked; get a new one")
+        if isinstance(found := principal.identity, StoredIdentity):
+            assert self._users is not None
+            if not await found.is_current(self._users):
+                return Unauthorized(
+                    "the user was deleted, or its password or groups changed; log in again"
+                )
         role, roles = principal.role, principal.names_in("")
         if roles & self._superusers:
             return None

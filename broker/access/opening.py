@@ -21,6 +21,7 @@ from magnetar.topic import check_name
 from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
 from tenants.grants import GrantCache
+from tenants.users import UserCache
 
 
 def access_control(
@@ -59,6 +60,7 @@ def access_control(
         protect_limits=settings.protect_limits,
         replication_roles=[*map(_role_and_tenant, settings.replication_roles)],
         authorizer=_authorizer(settings, clock),
+        users=UserCache(store),
     )
 
 

@@ -17,7 +17,7 @@ from magnetar.errors import (
     PartitionNotFound,
     Unauthorized,
 )
-from magnetar.identity import Credentials
+from magnetar.identity import Credentials, Identity
 from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
@@ -102,6 +102,8 @@ class Principal:
 
     They are never forwarded to another broker.
     """
+    identity: Identity | None = field(default=None, compare=False, repr=False)
+    """What a provider found at the login, kept for rechecking. It is never forwarded."""
     login: Login | None = field(default=None, compare=False, repr=False)
     protocol: str = ""
     """The caller's protocol, for statistics. Empty means Magnetar's own."""

@@ -70,6 +70,7 @@ from metadata.tenants import (
 from metadata.topic_generations import GENERATION
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord, decode_topic, encode_topic
 from metadata.unloaded_state import UnloadedState
+from metadata.users import Password, UserRecord, Verifier, decode_user, encode_user
 
 GOLDEN = Path(__file__).parent / "golden"
 SESSION_ID = 0xABCDEF
@@ -167,6 +168,13 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "peers": (
         PeersRecord("east", True, {"west": Peer("magnetar+tls://w", "https://w", *"abcd")}),
         encode_peers, decode_peers,
+    ),
+    "user": (
+        UserRecord("shop", "alice", ("fleet",), (
+            Password((Verifier("SCRAM-SHA-256", 8192, b"salt", b"stored", b"server"),)),
+            Password(imported_hash="$6$c2FsdA==$aGFzaA=="),
+        )),
+        encode_user, decode_user,
     ),
     "revoked_tokens": (
         RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,

@@ -1,0 +1,35 @@
+"""The identity of a stored user, which remembers the password that proved it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from magnetar.identity import Identity
+from metadata.users import UserRecord, Verifier
+from tenants.roles import tenant_role
+from tenants.users import UserCache
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredIdentity(Identity):
+    """A stored user at its login. `secret` is the verifier or imported hash that matched."""
+
+    user: UserRecord = field(repr=False)
+    secret: Verifier | str = field(repr=False)
+
+    @classmethod
+    def of(cls, user: UserRecord, secret: Verifier | str) -> StoredIdentity:
+        role, *groups = (
+            tenant_role(user.tenant, one) if user.tenant else one
+            for one in (user.name, *user.groups)
+        )
+        return cls(role, groups=tuple(groups), user=user, secret=secret)
+
+    async def is_current(self, users: UserCache) -> bool:
+        """Return whether the user still has this password and these groups. Hashes nothing."""
+        now = await users.get(self.user.tenant, self.user.name)
+        if now is None or now.groups != self.user.groups:
+            return False
+        return now is self.user or any(
+            self.secret in (one.imported_hash, *one.verifiers) for one in now.passwords
+        )
