@@ -70,11 +70,11 @@ from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.context import TopicContext
 from broker.topic.factory import TopicFactory
 from broker.topic.feature import FeatureTable
-from broker.topic.forwarding.byte_budget import ByteBudget
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.meters import MeterRegistry
 from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.replication.replica import Site
 from broker.topic.schedule.memory import ScheduleMemory
 from broker.topic.topic import Topic

@@ -25,5 +25,5 @@ Subpackages (each may import only the ones below it):
 - `dispatch`: delivers messages to consumers.
 - `log`: writes and reads the messages in ledgers.
 - `state`: cursors, deduplication, and the records of the state ledger.
-- `rates`: rate limits.
+- `rates`: rate limits, and the budgets of pending bytes.
 """

@@ -342,20 +342,32 @@ class ExchangeRequests:
         for key in message.routing_keys if not message.exchange else [""]:
             await self._may_publish(principal, namespace, message.exchange, key)
 
-    def can_route(self, namespace: str) -> bool:
-        """Return whether `route` would not wait."""
-        return not self.router.is_full and self.router.follower(namespace).current is not None
+    def route_now(self, namespace: str, message: Message) -> list[Queue] | None:
+        """Like `route`, but return None instead of waiting."""
+        if (topology := self.router.follower(namespace).current) is None:
+            return None
+        queues = self._queues_of(topology, message)
+        return self._counted(queues) if self.router.has_room(namespace, queues) else None
 
     async def route(self, namespace: str, message: Message) -> list[Queue]:
-        """Return the queues of a message. While the topology may be outdated, wait (Q1)."""
-        if self.router.is_full:
-            await self.router.until_room()
-        topology = await self.router.topology(namespace)
+        """Return the queues of a message, once they have room for it.
+
+        While the topology may be outdated, wait (Q1).
+        """
+        while True:
+            queues = self._queues_of(await self.router.topology(namespace), message)
+            if self.router.has_room(namespace, queues):
+                return self._counted(queues)
+            await self.router.until_room(namespace, queues)
+
+    def _queues_of(self, topology: Topology, message: Message) -> list[Queue]:
         if topology.exchange(message.exchange).internal:
             raise NotPermitted(
                 f"exchange {quoted(message.exchange)} is internal; use one that is bound to it"
             )
-        queues = topology.route(message.exchange, message)
+        return topology.route(message.exchange, message)
+
+    def _counted(self, queues: list[Queue]) -> list[Queue]:
         self.router.counters.routed += bool(queues)
         self.router.counters.unroutable += not queues
         return queues

@@ -160,12 +160,10 @@ class Publishing:
     # --- storing
 
     async def _publish(self, message: Message, is_mandatory: bool) -> None:
-        client = self._client
-        if client.pending_bytes < client.limits.pending_bytes and client.requests.can_route(
-            client.namespace
-        ):
-            queues = await client.requests.route(client.namespace, message)
-        else:
+        client, queues = self._client, None
+        if client.pending_bytes < client.limits.pending_bytes:
+            queues = client.requests.route_now(client.namespace, message)
+        if queues is None:
             queues = await self._route_when_possible(message)
         self._published = number = self._published + 1
         if queues:

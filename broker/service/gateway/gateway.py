@@ -23,6 +23,7 @@ from broker.service.gateway.values import (
     Received,
     ReceiveOptions,
 )
+from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.subscription_name import check_name
 from broker.topic.subscriptions.subscription_options import dead_letter_name
 from magnetar.argument_range import check_range
@@ -59,7 +60,7 @@ class Gateway:
         self._requests: set[GatewayRequest] = set()
         self._request_ended = Waiters()
         self._stopping = False
-        self._reading_bytes = 0
+        self._reading = ByteBudget(self.limits.pending_bytes)
         self.requests_total = self.failed_requests_total = 0
 
     @asynccontextmanager
@@ -103,18 +104,19 @@ class Gateway:
             ) from None
 
     @contextmanager
-    def reading(self, size_bytes: int) -> Iterator[None]:
+    def reading(self, tenant: str, size_bytes: int) -> Iterator[None]:
         """Reserve memory while a handler reads the body of a request. Raises Overloaded."""
-        if self._reading_bytes and self._reading_bytes + size_bytes > self.limits.pending_bytes:
+        if not self._reading.has_room(tenant, (), size_bytes):
             raise Overloaded(
-                f"too many large requests are arriving ({self.limits.pending_bytes:,} bytes per"
-                " broker; setting gateway.pending_bytes); retry later, or use another broker"
+                f"too many large requests of tenant {tenant} are arriving (its share of"
+                f" {self.limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
+                " retry later, or use another broker"
             )
-        self._reading_bytes += size_bytes
+        self._reading.take(tenant, (), size_bytes)
         try:
             yield
         finally:
-            self._reading_bytes -= size_bytes
+            self._reading.release(tenant, (), size_bytes)
 
     def _check_accepting(self) -> None:
         if self._stopping or not self.broker.serving:

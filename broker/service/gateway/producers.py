@@ -7,7 +7,6 @@ have the broker's own permissions: the gateway authorizes each request before it
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from typing import Final
 
 from broker.service.gateway.values import Overloaded, PartlyStored, Published, PublishRequest
 from broker.settings import GatewayLimits
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.client import Client
 from magnetar.entry import Codec
 from magnetar.errors import (
@@ -41,8 +41,6 @@ MAX_FRAMING_BYTES: Final = 4_096
 """An upper bound for the overhead of a batch of one message, including the producer name."""
 GENERATED_NAME: Final = "~" * 32
 """A placeholder for size checks, as long as the longest producer name that a broker generates."""
-TOPIC_SHARE: Final = 8
-"""One topic may use `pending_bytes` divided by this, so a blocked topic leaves room for others."""
 
 
 @dataclass(slots=True)
@@ -75,9 +73,8 @@ class Producers:
         self._slots: dict[tuple[str, str], _Slot] = {}
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
-        self.pending_bytes = 0
-        """The size of the messages that wait for a producer or for their receipts."""
-        self._pending_by_topic: Counter[str] = Counter()
+        self.pending = ByteBudget(limits.pending_bytes)
+        """Counts the messages that wait for a producer or for their receipts."""
 
     async def publish(
         self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
@@ -119,7 +116,7 @@ class Producers:
         sizes: Sequence[int],
     ) -> list[Published]:
         async with AsyncExitStack() as locked:
-            with self._reserved(topic.full, sum(sizes)):
+            with self._reserved(topic, sum(sizes)):
                 await locked.enter_async_context(slot.lock)
                 producer = await self._producer(slot, topic, policies, request)
             # A named request keeps the lock, or its own retry would fence its producer.
@@ -183,34 +180,29 @@ class Producers:
         return size + OVERHEAD_BYTES
 
     @contextmanager
-    def _reserved(self, topic: str, size_bytes: int) -> Iterator[None]:
-        limit, of_topic = self._limits.pending_bytes, self._pending_by_topic[topic]
-        if of_topic and of_topic + size_bytes > limit // TOPIC_SHARE:
+    def _reserved(self, topic: TopicName, size_bytes: int) -> Iterator[None]:
+        pending, tenant, names = self.pending, topic.tenant, [topic.full]
+        if not pending.has_room(tenant, names, size_bytes):
+            if of_topic := pending.of_topic(tenant, topic.full):
+                raise Overloaded(
+                    f"{of_topic:,} bytes already wait to be stored in {topic.full}, which may be"
+                    " limited by a publish rate or a backlog quota; retry later"
+                )
             raise Overloaded(
-                f"{of_topic:,} bytes already wait to be stored in {topic}, which may be limited by"
-                " a publish rate or a backlog quota; retry later"
+                f"too many messages of tenant {tenant} wait to be stored (its share of"
+                f" {self._limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
+                " retry later, or use another broker"
             )
-        if self.pending_bytes and self.pending_bytes + size_bytes > limit:
-            raise Overloaded(
-                f"too many messages wait to be stored ({limit:,} bytes per broker; setting"
-                " gateway.pending_bytes); retry later, or use another broker"
-            )
-        self._add_pending(topic, size_bytes)
+        pending.take(tenant, names, size_bytes)
         try:
             yield
         finally:
-            self._add_pending(topic, -size_bytes)
-
-    def _add_pending(self, topic: str, size_bytes: int) -> None:
-        self.pending_bytes += size_bytes
-        self._pending_by_topic[topic] += size_bytes
-        if not self._pending_by_topic[topic]:
-            del self._pending_by_topic[topic]
+            pending.release(tenant, names, size_bytes)
 
     async def _send(
         self, slot: _Slot, producer: AnyProducer, request: PublishRequest, sizes: Sequence[int]
     ) -> list[Published]:
-        topic = producer.topic
+        topic = TopicName.parse(producer.topic)
         first = request.sequence_id
         stored_before = {} if first is None else producer._last_sequence_ids
         tickets: list[Ticket] = []
@@ -221,7 +213,7 @@ class Producers:
                     message = message._replace(sequence_id=first + index)
                     slot.next_sequence_id = first + index + 1
                 tickets.append(producer.send(**message._asdict()))
-                self._add_pending(topic, size)
+                self.pending.take(topic.tenant, [topic.full], size)
                 tickets[-1].add_done_callback(partial(self._settled, topic, size))
         except MagnetarError as error:
             failure = error
@@ -245,8 +237,8 @@ class Producers:
             raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
         raise failure
 
-    def _settled(self, topic: str, size_bytes: int, ticket: Ticket) -> None:
-        self._add_pending(topic, -size_bytes)
+    def _settled(self, topic: TopicName, size_bytes: int, ticket: Ticket) -> None:
+        self.pending.release(topic.tenant, [topic.full], size_bytes)
         if ticket.error is not None:
             with suppress(MagnetarError):
                 ticket.result()  # or the producer keeps the error for a caller that may be gone

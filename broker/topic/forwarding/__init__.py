@@ -15,5 +15,4 @@ Modules, in reading order:
 - `redrive`: runs a redrive.
 - `port`: the `Forwarder` interface, which publishes to other topics.
 - `sdk_forwarder`: implements `Forwarder` with the client SDK.
-- `byte_budget`: limits the total memory for batches of copies.
 """

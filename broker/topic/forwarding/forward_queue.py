@@ -22,12 +22,12 @@ from typing import Final, Protocol
 from broker.api.requests import MessagePosition
 from broker.settings import QueueLimits
 from broker.topic.forwarding.batch import ForwardBatch, OnSettled, PendingPieces, Piece, QueuedEntry
-from broker.topic.forwarding.byte_budget import ByteBudget
 from broker.topic.forwarding.copies import Labels, copy_of, encode_copies, payload_bytes, view_of
 from broker.topic.forwarding.partitions import PartitionRoutes
 from broker.topic.forwarding.port import Forwarder, ForwardProducer
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone, done
+from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import ForwardPlanned
 from magnetar.entry import NO_SCHEMA_VERSION, EntryView, indexes_of
@@ -312,7 +312,8 @@ class ForwardQueue:
         if not self._waiting:
             return  # taken by another queue meanwhile
         size_bytes = max(self._limits.max_batch_bytes, self._waiting.first_bytes)
-        async with self._context.budget.claim(size_bytes):
+        tenant = TopicName.parse(self._host.topic_name).tenant
+        async with self._context.budget.claim(tenant, self.target, size_bytes):
             batch = await self._collect()
             self._sending = len(batch.copies)
             try:

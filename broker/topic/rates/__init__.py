@@ -3,4 +3,5 @@
 - `rate`: token buckets for messages and bytes.
 - `rate_queue`: lets several dispatchers take turns under one rate limit.
 - `subscribe_rate`: limits how often each consumer connects.
+- `byte_budget`: divides the memory for pending messages between tenants and topics.
 """

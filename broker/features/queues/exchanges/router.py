@@ -18,6 +18,7 @@ from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
 from broker.topic.on_done import OnDone
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
 
@@ -34,8 +35,8 @@ class Router:
         self._links: dict[tuple[str, str, int], QueueLink] = {}
         self._is_closed = False
         self.counters = RoutingCounters()
-        self.pending_bytes = 0
-        """The size of the messages that wait for their queues, once per message."""
+        self._pending = ByteBudget(context.limits.pending_bytes)
+        """Counts the messages that wait for their queues, once per message."""
         self._has_room = Waiters()
 
     def close(self) -> None:
@@ -89,14 +90,14 @@ class Router:
 
     # --- publishing
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the pending messages have reached their limit, so publishers must wait."""
-        return self.pending_bytes >= self._context.limits.pending_bytes
+    def has_room(self, namespace: str, queues: Sequence[Queue]) -> bool:
+        """Return whether these queues and their tenant may have more pending messages."""
+        tenant, names = _accounts(namespace, queues)
+        return not queues or self._pending.has_room(tenant, names)
 
-    async def until_room(self) -> None:
-        """Wait until `is_full` is false."""
-        while self.is_full:
+    async def until_room(self, namespace: str, queues: Sequence[Queue]) -> None:
+        """Wait until `has_room` is true."""
+        while not self.has_room(namespace, queues):
             await self._has_room.wait()
 
     def publish(
@@ -107,28 +108,30 @@ class Router:
         It gets the first error, or None. A queue that was deleted meanwhile causes no error.
         """
         size_bytes, missing = message.size_bytes, len(queues)
+        tenant, names = _accounts(namespace, queues)
         failure: MagnetarError | None = None
 
-        def stored(error: MagnetarError | None) -> None:
+        def stored(name: str, error: MagnetarError | None) -> None:
             nonlocal missing, failure
             if failure is None and not isinstance(error, QueueDeleted):
                 failure = error
+            self._has_room.wake()
+            self._pending.release_topic(tenant, name, size_bytes)
             if not (missing := missing - 1):
-                self.pending_bytes -= size_bytes
+                self._pending.release(tenant, (), size_bytes)
                 self.counters.refused += failure is not None
-                self._has_room.wake()
                 on_done(failure)
 
         visible = message
         if "BCC" in message.properties.headers:
             visible = message._replace(properties=message.properties.with_headers({}, "BCC"))
-        self.pending_bytes += size_bytes
-        for queue in queues:
+        self._pending.take(tenant, names, size_bytes)
+        for queue, name in zip(queues, names, strict=True):
             if self._is_closed:
-                stored(AlreadyClosed("the broker is stopping; use another one"))
+                stored(name, AlreadyClosed("the broker is stopping; use another one"))
             else:
                 copy = message if queue.holds_delayed else visible  # it is routed again
-                self.link(namespace, queue).appender.add(copy, size_bytes, stored)
+                self.link(namespace, queue).appender.add(copy, size_bytes, partial(stored, name))
 
     # --- `Owners`, for the queues and coordinators of this broker
 
@@ -178,3 +181,8 @@ class Router:
         """Ask the coordinator to delete a queue, and return the number of its messages."""
         request = update_request(Change(queue, is_removal=True), conditions)
         return (await self.follower(namespace).call(request)).messages
+
+
+def _accounts(namespace: str, queues: Sequence[Queue]) -> tuple[str, list[str]]:
+    """Return the tenant, and the names under which the budget counts its queues."""
+    return namespace.partition("/")[0], [f"{namespace}/{one.name}" for one in queues]

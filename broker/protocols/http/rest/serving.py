@@ -82,12 +82,12 @@ class _Endpoint:
             principal, route.operation, topic_of(path), path.get("subscription", "")
         ) as authorized:
             query = _parsed_query(request, route)
-            body = await self._messaging_body(request, gateway)
+            body = await self._messaging_body(request, gateway, authorized.resource.tenant)
             return await self._respond(
                 MessagingCall(authorized, query, body, partial(_is_disconnected, request))
             )
 
-    async def _messaging_body(self, request: web.Request, gateway: Gateway) -> object:
+    async def _messaging_body(self, request: web.Request, gateway: Gateway, tenant: str) -> object:
         # aiohttp would accept a truncated compressed body, and return the part that it can read.
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
             raise web.HTTPUnsupportedMediaType(
@@ -97,7 +97,7 @@ class _Endpoint:
         size_bytes = (request.content_length or max_bytes) if request.body_exists else 0
         with suppress(web.HTTPRequestEntityTooLarge):
             if size_bytes <= max_bytes:
-                with gateway.reading(size_bytes):
+                with gateway.reading(tenant, size_bytes):
                     sized = request.clone(client_max_size=max_bytes + 1)
                     return await _parsed_body(sized, self.route, self._body, MESSAGING_ITEMS)
         raise MessageTooLarge(

@@ -15,7 +15,7 @@ from broker.features.queues.link_acceptor import QueueAcceptor
 from broker.features.queues.owned_queue import OwnedQueue
 from broker.features.queues.queue_session import QueueSession
 from broker.protocols.amqp.methods import Method
-from broker.settings import AmqpLimits, BrokerLimits
+from broker.settings import AmqpLimits, BrokerLimits, ExchangeLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
@@ -253,6 +253,28 @@ async def test_a_message_expires_once_the_one_before_it_is_taken(raw, monkeypatc
     await raw.consume("q")
 
     assert await raw.bodies() == [b"b"]
+
+
+async def test_a_queue_at_its_quota_holds_only_its_own_publishers(cluster, monkeypatch):
+    monkeypatch.setattr("broker.protocols.amqp.publishing.BLOCKED_AFTER_S", 0.01)
+    node = await cluster.add(exchanges=ExchangeLimits(pending_bytes=1 << 20))
+    held, neighbour = await cluster.client(node), await cluster.client(node)
+    async with Client(f"magnetar://{node.address}") as sdk:
+        await sdk.admin.tenants.create("bank")
+        await sdk.admin.namespaces.create("bank/b")
+        await sdk.admin.policies.set({"backlog_quota_bytes": 1_000}, namespace="public/default")
+        await held.declare("full")
+        await held.publish("full", bytes(2_000))
+        held.start_publishing("full", *[bytes(100_000)] * 12)
+        await held.until(lambda: Method.CONNECTION_BLOCKED in held.notices)
+
+        async with connected(node.amqp_address, "guest", "guest", "bank/b") as bank:
+            for other in (bank, neighbour):
+                await other.publish(await other.declare("payments"), b"a")
+                assert await other.drained("payments") == [b"a"]
+
+        await sdk.admin.policies.set({"backlog_quota_bytes": None}, namespace="public/default")
+        assert not await held.confirmed()
 
 
 async def test_the_confirms_behind_a_waiting_message_are_bounded(cluster, monkeypatch):

@@ -134,11 +134,11 @@ async def test_an_incomplete_body_stores_nothing(two, rest):
     _, writer = await asyncio.open_connection(address.host, address.port)
     writer.write(f"POST {ORDERS}/publishRaw HTTP/1.1\r\nHost: localhost\r\n".encode())
     writer.write(b"Content-Length: 2000000\r\n\r\npart")
-    await until(lambda: gateway._reading_bytes)
+    await until(lambda: gateway._reading.taken_bytes)
     assert (await rest("POST", f"{ORDERS}/publishRaw", data=bytes(2_000_000)))[0] == 429
     writer.close()
     await writer.wait_closed()
-    await until(lambda: not gateway._reading_bytes)
+    await until(lambda: not gateway._reading.taken_bytes)
 
     assert await two.stored() == []
 

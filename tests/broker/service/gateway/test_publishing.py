@@ -206,7 +206,22 @@ async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
         await two.far.publish(bytes(5_000), topic="other")
 
         await two.admin.policies.set({"publish_rate_messages": None}, topic=TOPIC)
-        await until(lambda: not two.far.node.gateway.producers.pending_bytes)
+        await until(lambda: not two.far.node.gateway.producers.pending.taken_bytes)
+
+
+async def test_the_throttled_topics_of_a_tenant_hold_up_no_other_tenant():
+    async with pair(gateway=GatewayLimits(pending_bytes=80_000, timeout_s=1)) as two:
+        await two.admin.tenants.create("bank")
+        await two.admin.namespaces.create("bank/b")
+        await two.admin.policies.set({"publish_rate_bytes": 1}, namespace="public/default")
+        names = [f"t{number}" for number in range(10)]
+        await asyncio.gather(
+            *(two.far.publish(bytes(9_000), topic=one) for one in names), return_exceptions=True
+        )
+        assert 0 < two.far.node.gateway.producers.pending.taken_bytes <= 40_000
+
+        await two.far.publish(bytes(9_000), topic="bank/b/payments")
+        await two.admin.policies.set({"publish_rate_bytes": None}, namespace="public/default")
 
 
 async def test_producers_are_bounded_and_an_idle_one_leaves_its_topic():

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from broker.topic.forwarding.byte_budget import ByteBudget
 from broker.topic.forwarding.sdk_forwarder import ForwarderLimits, SdkForwarder
 from magnetar.entry import encode_batch
 from magnetar.errors import AlreadyClosed, InvalidTopicName, ProducerFenced
@@ -146,46 +145,3 @@ async def test_dead_letters_go_to_another_broker_by_the_sdk() -> None:
 
         assert await dead_payloads(there.node) == [b"bad"]
         assert source.subscription.backlog_messages == 1
-
-
-async def test_a_byte_budget_grants_in_order_and_survives_cancelling() -> None:
-    budget = ByteBudget(10)
-    order: list[str] = []
-    hold = asyncio.Event()
-
-    async def claim(name: str, size_bytes: int) -> None:
-        async with budget.claim(size_bytes):
-            order.append(name)
-            await hold.wait()
-
-    tasks = [
-        asyncio.ensure_future(claim(name, size)) for name, size in (("a", 8), ("b", 20), ("c", 1))
-    ]
-    await settle()
-    assert order == ["a"] and budget.waiting == 2  # c fits, and waits for its turn
-
-    tasks[1].cancel()
-    await settle()
-    assert order == ["a", "c"] and budget.taken_bytes == 9
-
-    hold.set()
-    await asyncio.gather(*tasks, return_exceptions=True)
-    await claim("d", 20)  # above the whole budget, and alone
-    assert order == ["a", "c", "d"] and budget.taken_bytes == 0
-
-
-async def test_a_claim_can_be_cancelled_together_with_the_one_it_waits_for() -> None:
-    budget = ByteBudget(10)
-
-    async def claim() -> None:
-        async with budget.claim(8):
-            await asyncio.Event().wait()
-
-    tasks = [asyncio.ensure_future(claim()) for _ in range(2)]
-    await settle()
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
-
-    assert [task.cancelled() for task in tasks] == [True, True]
-    assert (budget.taken_bytes, budget.waiting) == (0, 0)
