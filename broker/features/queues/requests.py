@@ -130,8 +130,8 @@ class ExchangeRequests:
     ) -> None:
         if exchange:
             await self._on_exchange(principal, PRODUCE, namespace, exchange)
-        elif key is not None and key.startswith(REPLY_PREFIX):  # only its requester knows the name
-            await self._on_queue(principal, "queues.get", namespace, key)
+        elif key is not None and key.startswith(REPLY_PREFIX):
+            await self._on_queue(principal, PRODUCE, namespace, key)
         else:
             await self._access.check(principal, PRODUCE, publish_resource(namespace, key))
 

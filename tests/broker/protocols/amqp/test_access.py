@@ -123,6 +123,25 @@ async def test_a_grant_for_one_queue_does_not_reach_another_by_a_header(nodes):
             await raw.publish("own", b"b", headers={"BCC": ["q"]})
 
 
+async def test_a_direct_reply_needs_the_permission_to_produce(nodes):
+    async with (
+        client(nodes[0], "boss") as boss,
+        as_role(nodes[0], "app") as app,
+        as_role(nodes[0], "worker") as worker,
+    ):
+        await app.consume("amq.rabbitmq.reply-to", no_ack=True)
+        queues = await boss.admin.queues.list(namespace="shop/sales")
+        [name] = [one.name for one in queues if one.name != "q"]
+        with pytest.raises(Closed, match="403"):
+            await worker.publish(name, b"forged")
+
+        replies = "shop/sales/amq.rabbitmq.reply-to"
+        await boss.admin.permissions.grant("server", ["produce"], topic=replies)
+        async with as_role(nodes[0], "server") as server:
+            await server.publish(name, b"real")
+        assert await app.bodies() == [b"real"]
+
+
 async def test_a_consumer_ends_with_its_permission(nodes):
     async with as_role(nodes[1], "worker") as worker, client(nodes[0], "boss") as boss:
         await worker.consume("q")
