@@ -23,6 +23,7 @@ from broker.api.requests import NotPermitted, Principal
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
+from magnetar.mqtt_filters import split_grant_topic
 from magnetar.runtime.clock import Clock, SystemClock
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
@@ -293,6 +294,8 @@ class AccessControl:
 
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
     if grant.topic not in ("", resource.topic):
+        return False
+    if split_grant_topic(grant.topic)[1] and not resource.is_mqtt_filter:
         return False
     if need is Need.USE:
         return True

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from enum import Enum
 from typing import Final, Self
 
@@ -36,7 +36,7 @@ UPLOAD_SCHEMA: Final = "schemas.upload"
 REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
-    field.name for field in fields(TopicPolicies) if "rate" in field.name.split("_")
+    one.name for one in fields(TopicPolicies) if "rate" in one.name.split("_")
 )
 """The names of the rate limit policies.
 
@@ -46,9 +46,7 @@ SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
 LIMIT_POLICIES: Final = frozenset(
-    field.name
-    for field in fields(TopicPolicies)
-    if field.name.startswith(("max_", "backlog_quota_"))
+    one.name for one in fields(TopicPolicies) if one.name.startswith(("max_", "backlog_quota_"))
 )
 """The names of the policies that set a maximum or a backlog quota.
 
@@ -173,6 +171,8 @@ class Resource:
     topic: str = ""
     """The full topic name. For a partition, this is the name of its partitioned topic."""
     subscription: str = ""
+    is_mqtt_filter: bool = field(default=False, kw_only=True)
+    """Whether `topic` stands for an MQTT topic filter. Only then does a grant on one apply."""
 
     @classmethod
     def of(cls, name: TopicName, subscription: str = "") -> Self:

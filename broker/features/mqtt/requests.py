@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from broker.access.reauthorization import RevocableSession
@@ -61,7 +61,7 @@ class MqttRequests:
                 continue
             filters = rights.filters[operation] = []
             for name in await access.granted_topics(principal, whole):
-                resource = Resource.named(topic=name, subscription=SUBSCRIPTION)
+                resource = replace(whole, topic=name, is_mqtt_filter=True)
                 granted, template = split_grant_topic(name)
                 found = granted == topic.full and _filled_in(template, principal.role, client_id)
                 if found and await access.allows(principal, operation, resource):

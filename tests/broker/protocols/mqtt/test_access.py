@@ -72,6 +72,18 @@ async def test_a_grant_confines_a_device_to_its_own_topics(node):
             await sdk.subscribe(TOPIC, "mqtt")
 
 
+async def test_a_grant_on_a_filter_gives_nothing_outside_mqtt(node):
+    async with client(node, "device") as sdk:
+        for attempt in (
+            lambda: sdk.create_producer(OWN),
+            lambda: sdk.subscribe(OWN, "mqtt"),
+            lambda: sdk.admin.topics.stats(OWN),
+        ):
+            with pytest.raises(Unauthorized):
+                await attempt()
+    assert not len(node.broker.registry)
+
+
 async def test_the_command_line_shows_filters_and_a_deletion_ends_their_grants(node):
     def run(*words):
         variables = {
