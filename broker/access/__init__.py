@@ -12,6 +12,7 @@ Modules, in reading order:
 - `providers`: one verifier for each kind of credentials, such as tokens or passwords
 - `stored_identity`: notices that a logged-in stored user was changed or deleted
 - `wrong_passwords`: a cache of rejected passwords
+- `scram_guard`: invented salts and delays for SCRAM logins that fail
 - `broker_tokens`: the tokens with which brokers authenticate to each other
 - `context`: remembers on whose behalf the current task works
 - `reauthorization`: rechecks open streams when credentials or grants change

@@ -18,13 +18,16 @@ from broker.access.rules import (
     Need,
     Resource,
 )
+from broker.access.scram_guard import ScramGuard
 from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import NotPermitted, Principal
+from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
 from magnetar.mqtt_filters import split_grant_topic
 from magnetar.runtime.clock import Clock, SystemClock
+from metadata.cluster import ClusterKeys
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
 from tenants.grants import GrantCache
@@ -57,6 +60,7 @@ class AccessControl:
         protect_limits: bool = False,
         authorizer: Authorizer | None = None,
         users: UserCache | None = None,
+        scram: ScramGuard | None = None,
     ) -> None:
         self._users = users
         self._authorizer = authorizer
@@ -71,6 +75,7 @@ class AccessControl:
         self._grants_cache = grants_cache
         self._clock = clock or SystemClock()
         self.refusals = Refusals(self._clock)
+        self.scram = scram or ScramGuard(ClusterKeys(b""), AuthenticationLimits(), self._clock)
 
     @property
     def on(self) -> bool:

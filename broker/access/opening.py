@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from broker.access.authenticator import Authenticator
 from broker.access.authorizer import Authorizer
 from broker.access.control import ALL_TENANTS, AccessControl
+from broker.access.scram_guard import ScramGuard
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
@@ -35,10 +36,11 @@ def access_control(
 
     Raises InvalidArgument for invalid settings or files.
     """
+    scram = ScramGuard(keys, settings.limits, clock)
     if settings.mode is AccessControlMode.OFF:
         if settings.authorization_plugin:
             raise InvalidArgument("--authorization-provider needs --access-control enforce or log")
-        return AccessControl()
+        return AccessControl(users=UserCache(store), scram=scram)  # SCRAM always needs a user
     from broker.access.broker_tokens import BrokerTokens
 
     providers = dict(providers_of(settings, clock))
@@ -60,6 +62,7 @@ def access_control(
         protect_limits=settings.protect_limits,
         replication_roles=[*map(_role_and_tenant, settings.replication_roles)],
         authorizer=_authorizer(settings, clock),
+        scram=scram,
         users=UserCache(store),
     )
 

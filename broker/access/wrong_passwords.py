@@ -91,6 +91,10 @@ class WrongPasswords:
         refusals[key] = _WrongPassword(
             now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer)
         )
+        await self.count_failure(username)
+
+    async def count_failure(self, username: str) -> None:
+        """Count a failed login. Then sleep if the user has had too many recent failures."""
         for number in range(PROMPT_REFUSALS):
             if (failure := _digest(username, number)) not in self._failures:
                 self._failures.add(failure)

@@ -12,6 +12,7 @@ from broker.service.broker import Broker
 from magnetar.errors import Unauthorized
 from magnetar.runtime.network import Address
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
+from metadata.users import UserRecord, Verifier
 
 TOKEN_PREFIX: Final = "token:"
 
@@ -50,7 +51,16 @@ class ConnectionCredentials:
 
         If they replace earlier ones, they must give the same roles.
         """
-        found = await self.identify(header)
+        await self._accept(await self.identify(header), again)
+
+    async def log_in_user(self, user: UserRecord, verifier: Verifier, *, again: bool) -> None:
+        """Like `log_in`, for a client that has proved that it knows the verifier's password."""
+        access, found = self._broker.access, Principal(self._peer)
+        if access.on:
+            found = access.principal_of_user(self._peer, user, verifier)
+        await self._accept(replace(found, protocol=self._protocol), again)
+
+    async def _accept(self, found: Principal, again: bool) -> None:
         await self._broker.permit(found, "cluster.get", Resource())
         if again and not found.has_roles_of(self.principal):
             raise Unauthorized("the new credentials have other roles; connect again")

@@ -169,7 +169,7 @@ class KafkaConnection(asyncio.Protocol):
             result = await self._login.authenticate(cluster.SaslAuthenticateRequest(frame))
             if result.error:
                 raise Unauthorized(str(result.message))
-            self._transport.write(SIZE.pack(0))
+            self._transport.write(SIZE.pack(len(result.token)) + result.token)
             return
         header, request = parse_request(frame)
         # A producer without acks closes as soon as it has sent its batches.

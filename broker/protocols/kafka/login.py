@@ -1,12 +1,16 @@
 """Logs a client in by SASL, which also chooses the connection's namespace.
 
 Without SASL, a client has the identity of its TLS certificate, if any, and the default namespace.
+SCRAM needs a stored user and its password even without access control, because the client checks
+that the server knows the password's verifier.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import secrets
+from typing import Final, NamedTuple
 
+from broker.access.providers import WRONG_PASSWORD
 from broker.access.rules import Resource, namespace_resource
 from broker.api.request_limits import shortened
 from broker.protocols.credentials import password_header
@@ -18,11 +22,25 @@ from broker.protocols.kafka.messages.cluster import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
+from broker.protocols.kafka.scram import ScramExchange
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
+from metadata.users import UserRecord, Verifier
+from tenants.passwords import HASH_NAMES
 
 PLAIN: Final = "PLAIN"
-MECHANISMS: Final = (PLAIN, "OAUTHBEARER")
+MECHANISMS: Final = (PLAIN, "OAUTHBEARER", *HASH_NAMES)
+NONCE_BYTES: Final = 24
+
+
+class _Challenged(NamedTuple):
+    """A SCRAM login between its two rounds."""
+
+    exchange: ScramExchange
+    namespace: Resource
+    name: str
+    user: UserRecord | None
+    verifiers: tuple[Verifier, ...]
 
 
 class Login:
@@ -31,13 +49,14 @@ class Login:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._mechanism = ""
+        self._challenged: _Challenged | None = None
         self.is_done = False
         """Whether the client may send any request."""
         self.is_in_use = False
         """Whether the identity and namespace are final, so that a login can only renew them."""
         self.has_failed = False
         self.expects_bare_token = False
-        """After version 0 of the handshake, the next frame is a token without a header."""
+        """After version 0 of the handshake, the login's frames are tokens without a header."""
 
     async def start(self) -> None:
         """Accept the client at once if it needs no SASL."""
@@ -53,7 +72,10 @@ class Login:
         self.is_done = self.is_in_use = True
 
     async def handshake(self, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
-        """Choose the SASL mechanism. An unsupported one sets `has_failed`."""
+        """Choose the SASL mechanism. A refusal sets `has_failed`."""
+        if self._challenged is not None:
+            self.has_failed = True
+            return SaslHandshakeResponse(Code.ILLEGAL_SASL_STATE, MECHANISMS)
         if request.mechanism not in MECHANISMS:
             self.has_failed = True
             return SaslHandshakeResponse(Code.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
@@ -62,43 +84,86 @@ class Login:
         return SaslHandshakeResponse(Code.NONE, MECHANISMS)
 
     async def authenticate(self, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
-        """Log in or renew the credentials. A refusal sets `has_failed`."""
-        mechanism, self._mechanism, self.expects_bare_token = self._mechanism, "", False
+        """Do one round of a login, or of a renewal. A refusal sets `has_failed`."""
         client, self.has_failed = self._client, True
-        if not mechanism:
+        if not self._mechanism:
             return SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
         try:
-            header, named = (_plain if mechanism == PLAIN else _bearer)(request.token.decode())
-            namespace = namespace_resource(named or f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}")
-            if self.is_in_use and namespace != client.namespace:
-                raise Unauthorized("the new credentials name another namespace; connect again")
-            await client.credentials.log_in(header, again=self.is_in_use)
+            if self._mechanism not in HASH_NAMES:
+                token = await self._log_in(request.token.decode())
+            elif self._challenged is None:
+                token = await self._challenge(request.token)
+            else:
+                token = await self._verify(self._challenged, request.token)
         except UnicodeDecodeError:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, "not UTF-8")
         except (Unauthorized, InvalidArgument) as error:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, shortened(str(error)))
-        client.namespace, self.is_done, self.is_in_use, self.has_failed = (
-            namespace,
-            True,
-            True,
-            False,
-        )
-        if (ends_ms := client.principal.ends_ms) is None:
-            return SaslAuthenticateResponse()
+        self.has_failed = False
+        if self._challenged is not None or (ends_ms := client.principal.ends_ms) is None:
+            return SaslAuthenticateResponse(token=token)
         left_ms = min(max(ends_ms - client.broker.clock.wall_ms(), 1), 1 << 40)
-        return SaslAuthenticateResponse(session_lifetime_ms=int(left_ms))
+        return SaslAuthenticateResponse(token=token, session_lifetime_ms=int(left_ms))
+
+    async def _log_in(self, message: str) -> bytes:
+        header, named = (_plain if self._mechanism == PLAIN else _bearer)(message)
+        namespace = _namespace(named)
+        self._check_namespace(namespace)
+        await self._client.credentials.log_in(header, again=self.is_in_use)
+        self._finish(namespace)
+        return b""
+
+    async def _challenge(self, first: bytes) -> bytes:
+        access, mechanism = self._client.broker.access, self._mechanism
+        exchange = ScramExchange(HASH_NAMES[mechanism], first)
+        named, name = _split_user(exchange.username)
+        namespace = _namespace(named)
+        user = await access.find_user(name, namespace.tenant)
+        invented = access.scram.invented(mechanism, name, namespace.tenant)
+        verifiers = (user.verifiers(mechanism) if user else ()) or (invented,)
+        self._challenged = _Challenged(exchange, namespace, name, user, verifiers)
+        nonce = secrets.token_hex(NONCE_BYTES)
+        return exchange.challenge(verifiers[0].salt, verifiers[0].iterations, nonce)
+
+    async def _verify(self, challenged: _Challenged, final: bytes) -> bytes:
+        exchange, namespace, name, user, verifiers = challenged
+        exchange.read_proof(final)
+        proved = [one for one in verifiers if exchange.proves(one.stored_key)]
+        if user is None or not proved:
+            await self._client.broker.access.scram.failed(name)
+            raise Unauthorized(WRONG_PASSWORD)
+        self._check_namespace(namespace)
+        await self._client.credentials.log_in_user(user, proved[0], again=self.is_in_use)
+        self._finish(namespace)
+        return exchange.signature(proved[0].server_key)
+
+    def _check_namespace(self, namespace: Resource) -> None:
+        if self.is_in_use and namespace != self._client.namespace:
+            raise Unauthorized("the new credentials name another namespace; connect again")
+
+    def _finish(self, namespace: Resource) -> None:
+        self._client.namespace, self.is_done, self.is_in_use = namespace, True, True
+        self._mechanism, self._challenged, self.expects_bare_token = "", None, False
+
+
+def _namespace(named: str) -> Resource:
+    return namespace_resource(named or f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}")
+
+
+def _split_user(user: str) -> tuple[str, str]:
+    """Return the namespace in [TENANT/NAMESPACE/]NAME, or "", and the name."""
+    if user.count("/") < 2:
+        return "", user
+    tenant, local, name = user.split("/", 2)
+    return f"{tenant}/{local}", name
 
 
 def _plain(message: str) -> tuple[str, str]:
     """Return the `authorization` header and the namespace in a message of RFC 4616."""
     if len(parts := message.split("\0")) != 3 or parts[0] not in ("", parts[1]):
         raise InvalidArgument("invalid PLAIN message; send only a user name and a password")
-    _, user, password = parts
-    namespace = ""
-    if user.count("/") >= 2:
-        tenant, local, user = user.split("/", 2)
-        namespace = f"{tenant}/{local}"
-    return password_header(user, password), namespace
+    namespace, name = _split_user(parts[1])
+    return password_header(name, parts[2]), namespace
 
 
 def _bearer(message: str) -> tuple[str, str]:
