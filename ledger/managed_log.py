@@ -376,12 +376,14 @@ class ManagedLog(LogPositions):
         """
         await self.update_record(lambda record: replace(record, terminated=True))
 
-    async def mark_deleting(self) -> None:
+    async def mark_deleting(self, *, keeps_limits: bool = False) -> None:
         """Record that the topic is being deleted, so that it no longer counts as existing.
 
         Raises LedgerFenced.
         """
-        await self.update_record(lambda record: replace(record, deleting=True))
+        await self.update_record(
+            lambda record: replace(record, deleting=True, keeps_limits=keeps_limits)
+        )
 
     async def update_record(self, change: Callable[[TopicRecord], TopicRecord]) -> TopicRecord:
         """Apply a pure function to the topic record and store the result. Raises LedgerFenced."""

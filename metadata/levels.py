@@ -77,6 +77,8 @@ HALF_MESSAGES: Final = 12
 """The format version from which brokers hide and decide half messages."""
 TIMED_COMPACTION: Final = 13
 """The format version from which compaction can be due by age and combined with retention."""
+KEPT_LIMITS: Final = 13
+"""The format version from which a topic's deletion can keep its grants and limits."""
 OFFSET_GAPS: Final = 13
 """The format version from which topics skip offsets after a restore from a backup."""
 ABORTED_INPUTS: Final = 13

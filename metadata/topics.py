@@ -81,6 +81,7 @@ class TopicRecord:
     - `trimmed_ledgers`: the number of ledgers removed so far
     - `doomed_ledgers`: removed ledgers whose deletion may still be pending
     - `deleting`: the topic counts as deleted, and any broker may complete the deletion
+    - `keeps_limits`: the deletion keeps the topic's grants and protected policies
 
     Delayed messages are stored in arrival order first, and later copied in order of delivery time:
 
@@ -119,6 +120,7 @@ class TopicRecord:
     """In a partition of a resized topic, the ordinals at which the layout epochs begin."""
     compaction: Compaction = field(default=NOT_COMPACTED, kw_only=True)
     gaps: Gaps = field(default=NO_GAPS, kw_only=True)
+    keeps_limits: bool = field(default=False, kw_only=True)
 
     @property
     def has_schedule(self) -> bool:
@@ -164,6 +166,8 @@ def encode_topic(record: TopicRecord) -> bytes:
     }
     if record.deleting:
         fields["deleting"] = True
+    if record.keeps_limits:
+        fields["keeps_limits"] = True
     if record.doomed_ledgers:
         fields["doomed_ledgers"] = [*record.doomed_ledgers]
     if record.unloaded is not None:
@@ -214,7 +218,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     owner, unloaded = _decode_owner(reader.take("owner")), decode_unloaded(reader.take("unloaded"))
     marks = tuple(map(decode_mark, reader.items("layout_marks")))
     compaction = decode_compaction(reader.take("compaction"))
-    gaps = decode_gaps(reader.take("gaps"))
+    gaps, keeps_limits = decode_gaps(reader.take("gaps")), reader.flag("keeps_limits")
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -238,6 +242,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         layout_marks=marks,
         compaction=compaction,
         gaps=gaps,
+        keeps_limits=keeps_limits,
     )
 
 

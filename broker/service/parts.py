@@ -380,7 +380,7 @@ class BrokerParts:
             lambda: frozenset(one.incarnation for one in self.directory.all()),
         )
         self.features.add(Queues, lambda topic: Queues(topic, shared))
-        acceptor = QueueAcceptor(self.locator, self.topic_lifecycle)
+        acceptor = QueueAcceptor(self.locator, self.topic_lifecycle, self._common_level)
         self.link_server.register("namespace", acceptor.accept)
         self.exchange_requests = ExchangeRequests(requests, router)
 

@@ -819,12 +819,14 @@ class Topic:
                 self.replication.give_up_below,
             )
 
-    async def mark_deleted(self, error: type[TopicNotFound] = TopicNotFound) -> None:
+    async def mark_deleted(
+        self, error: type[TopicNotFound] = TopicNotFound, *, keeps_limits: bool = False
+    ) -> None:
         """Mark the topic as deleted in its record, and disconnect all producers and consumers.
 
         Raises LedgerFenced if another broker has taken the topic, which is then closed here.
         """
-        await self.log.managed.mark_deleting()
+        await self.log.managed.mark_deleting(keeps_limits=keeps_limits)
         if not self.closed:
             self._end_sessions(error(f"{self._name} was deleted"))
 

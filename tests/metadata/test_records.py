@@ -102,6 +102,9 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         encode_ledger, decode_ledger,
     ),
     "topic": (TOPIC, encode_topic, decode_topic),
+    "topic_keeping_limits": (
+        replace(TOPIC, deleting=True, keeps_limits=True), encode_topic, decode_topic,
+    ),
     "topic_deleting": (
         replace(TOPIC, deleting=True, doomed_ledgers=(LedgerId(40), LedgerId(41))),
         encode_topic, decode_topic,

@@ -4,7 +4,8 @@
    fails.
 2. Fence the topic's ledgers, so that a former owner can confirm no more writes.
 3. Delete every ledger that the record names.
-4. Delete the topic's policies, grants and schemas. A partition has none of its own.
+4. Delete the topic's policies, grants and schemas. A partition has none of its own. The deletion
+   of a queue keeps the grants and the protected policies.
 5. Delete the record. A later topic of the same name is a new topic.
 
 Each step is idempotent. Only the topic's owner runs them. To resume a deletion whose owner is gone,
@@ -19,6 +20,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
+from broker.access.rules import PROTECTED_POLICIES
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from ledger.driver import LedgerStore
 from magnetar.concurrency.shielded import shielded
@@ -77,7 +79,7 @@ class TopicDeletion:
         if record.deleting and record.owner == mine:
             await self._delete(record, version)
 
-    async def by_force(self, name: str, reason: MagnetarError) -> None:
+    async def by_force(self, name: str, reason: MagnetarError, keeps_limits: bool = False) -> None:
         """Delete a topic that cannot be loaded. The deletion proceeds even if fencing its ledgers
         fails.
         """
@@ -85,7 +87,9 @@ class TopicDeletion:
         for _ in range(MAX_MARK_ATTEMPTS):  # each attempt to load the topic changes its record
             record, version = await self._topics.get(name)
             with contextlib.suppress(BadVersion):
-                await self._topics.update(replace(record, deleting=True), version)
+                await self._topics.update(
+                    replace(record, deleting=True, keeps_limits=keeps_limits), version
+                )
                 break
         else:
             raise ConnectionFailed(
@@ -164,7 +168,13 @@ class TopicDeletion:
         name = TopicName.parse(record.name)
         await self._marks.mark(record.name, record.created_ms)
         if name.partition < 0:
-            await delete_topic_settings(self._store, name, lambda: self._is_deleting(record.name))
+            await delete_topic_settings(
+                self._store,
+                name,
+                lambda: self._is_deleting(record.name),
+                kept_policies=PROTECTED_POLICIES if record.keeps_limits else (),
+                keeps_grants=record.keeps_limits,
+            )
         try:
             await self._topics.delete(record.name, version)
         except (NotFound, BadVersion):

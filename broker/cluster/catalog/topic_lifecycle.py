@@ -65,20 +65,22 @@ class TopicLifecycle:
         """
         return await (await self._existing(topic)).truncate()
 
-    async def delete(self, topic: str, *, force: bool = False) -> None:
+    async def delete(self, topic: str, *, force: bool = False, keeps_limits: bool = False) -> None:
         """Delete the topic with its messages, subscriptions and policies.
 
         Raises ResourceInUse if the topic has clients, subscriptions or delayed messages, unless
         `force` is true. A forced deletion disconnects the clients with TopicNotFound, and works
         even if the topic is too damaged to load. If this broker fails midway, the next broker to
         find the topic finishes the deletion.
+
+        With `keeps_limits`, the grants stay, and so do the policies if one of them is protected.
         """
         try:
             found = await self._existing(topic)
         except (LedgerError, StorageError, OperationTimeout) as error:
             if not force:
                 raise
-            await self._deletion.by_force(TopicName.parse(topic).full, error)
+            await self._deletion.by_force(TopicName.parse(topic).full, error, keeps_limits)
             return
         name = TopicName.parse(topic)
         # Check after loading: a partition created later belongs to a recreated topic.
@@ -88,7 +90,7 @@ class TopicLifecycle:
             )
         if not force:
             _refuse_if_used(found)
-        await self._end(found, TopicNotFound)
+        await self._end(found, TopicNotFound, keeps_limits)
 
     async def delete_drained(self, partition: Topic) -> None:
         """Delete a sealed partition that its topic no longer counts."""
@@ -98,16 +100,18 @@ class TopicLifecycle:
         """Finish the topic's deletion here, if one was interrupted."""
         await self._deletion.finish(topic.full)
 
-    async def _end(self, topic: Topic, error: type[TopicNotFound]) -> None:
-        task = self._registry.end(topic, self._delete(topic, error))
+    async def _end(
+        self, topic: Topic, error: type[TopicNotFound], keeps_limits: bool = False
+    ) -> None:
+        task = self._registry.end(topic, self._delete(topic, error, keeps_limits))
         if task is None:
             topic.refuse_if_closing()
         else:
             await asyncio.shield(task)
 
-    async def _delete(self, topic: Topic, error: type[TopicNotFound]) -> None:
+    async def _delete(self, topic: Topic, error: type[TopicNotFound], keeps_limits: bool) -> None:
         mine = topic.log.managed.owner
-        await topic.mark_deleted(error)
+        await topic.mark_deleted(error, keeps_limits=keeps_limits)
         await self._deletion.complete(topic.name, mine)
 
     async def _existing(self, topic: str) -> Topic:

@@ -270,7 +270,7 @@ class MemoryLog(LogPositions):
     async def terminate(self) -> None:
         raise NotSupported(f"cannot terminate topic {self._record.name}: it is not persistent")
 
-    async def mark_deleting(self) -> None:
+    async def mark_deleting(self, *, keeps_limits: bool = False) -> None:
         raise NotSupported(
             f"cannot delete topic {self._record.name}: it is not persistent, and disappears by"
             " itself when no longer in use"

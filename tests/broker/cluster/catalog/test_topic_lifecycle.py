@@ -476,9 +476,9 @@ async def test_an_idle_topic_is_not_unloaded_while_it_is_being_deleted() -> None
         topic = await node.topic()
         mark, go_on = topic.log.managed.mark_deleting, asyncio.Event()
 
-        async def held() -> None:
+        async def held(**options: bool) -> None:
             await go_on.wait()
-            await mark()
+            await mark(**options)
 
         topic.log.managed.mark_deleting = held  # type: ignore[method-assign]
         deleting = asyncio.ensure_future(node.broker.lifecycle.delete(TOPIC))

@@ -10,6 +10,7 @@ import pika
 import pytest
 from pika.exceptions import ChannelClosedByBroker
 
+from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.protocols.amqp.methods import Method
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
@@ -140,6 +141,51 @@ async def test_a_direct_reply_needs_the_permission_to_produce(nodes):
         async with as_role(nodes[0], "server") as server:
             await server.publish(name, b"real")
         assert await app.bodies() == [b"real"]
+
+
+@pytest.mark.parametrize("how", ["deleted", "auto-deleted", "interrupted"])
+async def test_grants_and_limits_outlive_a_queue_but_not_its_topic(nodes, how, monkeypatch):
+    topic, limits = "shop/sales/jobs", {"publish_rate_messages": 500}
+    complete = TopicDeletion.complete
+
+    async def resume(self, name, _mine):
+        await self.finish(name)
+
+    async def is_listed():
+        return "jobs" in str(await root.admin.topics.list("shop/sales"))
+
+    async with client(nodes[0], "root") as root, as_role(nodes[1], "worker") as worker:
+        await worker.declare("jobs", auto_delete=how == "auto-deleted")
+        await root.admin.policies.set(limits, topic=topic)
+        await root.admin.permissions.grant("one", ["produce", "consume"], topic=topic)
+        assert await is_listed()
+        if how == "interrupted":
+            monkeypatch.setattr(TopicDeletion, "complete", resume)
+        if how == "auto-deleted":
+            await worker.call(Method.BASIC_CANCEL, await worker.consume("jobs"), False)
+        else:
+            await worker.delete("jobs")
+        await eventually(is_listed, False)
+        monkeypatch.setattr(TopicDeletion, "complete", complete)
+
+        async with as_role(nodes[0], "one") as one:
+            await one.publish(await one.declare("jobs"), b"a")
+        assert await root.admin.policies.get(topic=topic) == limits
+
+        await root.admin.topics.delete(topic, force=True)
+        await worker.declare("jobs")
+        assert not await root.admin.policies.get(topic=topic)
+        grants = await root.admin.permissions.list(namespace="shop/sales")
+        assert "one" not in [one.role for one in grants]
+
+
+async def test_the_other_policies_of_a_queue_end_with_it(nodes):
+    async with client(nodes[0], "boss") as boss, as_role(nodes[1], "worker") as worker:
+        await boss.admin.policies.set({"retention_minutes": 5}, topic="shop/sales/q")
+        await worker.delete("q")
+        await worker.declare("q")
+
+        assert not await boss.admin.policies.get(topic="shop/sales/q")
 
 
 async def test_a_consumer_ends_with_its_permission(nodes):
