@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from magnetar.admin.acl_values import Acl
+from magnetar.errors import InvalidFrame
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
@@ -53,6 +55,7 @@ class NamespaceRecord:
     """The namespace's creation time, or 0 if unknown. It distinguishes a recreated namespace from
     its predecessor.
     """
+    acls: tuple[Acl, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +110,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             "policies": dict(record.policies),
             **({"grants": grants} if grants else {}),  # release 0.1.0 preserves this field
             **({"created_ms": record.created_ms} if record.created_ms else {}),
+            **({"acls": [*map(acl_fields, record.acls)]} if record.acls else {}),
         },
         record.unknown_fields,
     )
@@ -118,7 +122,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
     reader = RecordReader("namespace", value)
-    created_ms = reader.number("created_ms", 0)
+    created_ms, acls = reader.number("created_ms", 0), tuple(map(_acl, reader.items("acls")))
     return NamespaceRecord(
         reader.text("tenant"),
         reader.text("name"),
@@ -126,7 +130,20 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         tuple(map(_grant, reader.items("grants"))),
         reader.rest(),
         created_ms,
+        acls,
     )
+
+
+def acl_fields(acl: Acl) -> Json:
+    """Return the stored form of an ACL. It is a list, to keep the namespace's record small."""
+    resource = acl.resource_type, acl.name, acl.pattern_type
+    return [acl.principal, acl.operation, *resource, acl.permission, acl.host]
+
+
+def _acl(fields: Any) -> Acl:
+    if not isinstance(fields, list) or [*map(type, fields)] != [str] * 7:
+        raise InvalidFrame("a stored ACL is not a list of seven strings")
+    return Acl(*fields)
 
 
 def _grant(fields: Any) -> Grant:

@@ -9,6 +9,8 @@ Modules, in reading order:
 - `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies
 - `permissions`: grants and revokes permissions
+- `acls`: creates, lists and deletes ACLs
+- `acl_index`: finds the ACLs that apply to a request
 - `roles`: validates role names
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users

@@ -1,19 +1,27 @@
-"""A cache of tenant administrators, grants and revoked tokens for access control."""
+"""A cache of tenant administrators, grants, ACLs and revoked tokens for access control."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from magnetar.errors import NotFound
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, TenantRepository
+from tenants.acl_index import AclIndex
 from tenants.record_cache import RecordCache
 
 MAX_CACHED: Final = 50_000
 """The maximum number of cached tenants. The same limit applies to cached namespaces."""
+
+
+class NamespacePermissions(NamedTuple):
+    """The grants and ACLs of a namespace. `acls` is None if it has no ACL."""
+
+    grants: tuple[Grant, ...] = ()
+    acls: AclIndex | None = None
 
 
 class GrantCache:
@@ -30,7 +38,7 @@ class GrantCache:
         self._tokens = RevokedTokenRepository(store)
         self._revoked: RecordCache[Mapping[str, int]] = RecordCache(1)
         self._administrators: RecordCache[tuple[str, ...]] = RecordCache(MAX_CACHED)
-        self._grants: RecordCache[tuple[Grant, ...]] = RecordCache(MAX_CACHED)
+        self._grants: RecordCache[NamespacePermissions] = RecordCache(MAX_CACHED)
 
     async def is_revoked(self, token_id: str) -> bool:
         async def read() -> Mapping[str, int]:
@@ -53,12 +61,18 @@ class GrantCache:
 
     async def of_namespace(self, tenant: str, name: str) -> tuple[Grant, ...]:
         """Return the grants on the namespace and on its topics."""
+        return (await self.permissions(tenant, name)).grants
 
-        async def read() -> tuple[Grant, ...]:
+    async def permissions(self, tenant: str, name: str) -> NamespacePermissions:
+        """Return the grants and ACLs of a namespace."""
+
+        async def read() -> NamespacePermissions:
             try:
-                return (await self._namespaces.get(tenant, name))[0].grants
+                record, _ = await self._namespaces.get(tenant, name)
             except NotFound:
-                return ()
+                return NamespacePermissions()
+            acls = AclIndex(record.acls) if record.acls else None
+            return NamespacePermissions(record.grants, acls)
 
         return await self._grants.get(
             f"{tenant}/{name}",

@@ -1,6 +1,6 @@
 """Merges the settings of a tenant, namespace or topic with a peer cluster's settings.
 
-Each policy, grant and tenant field is merged separately, and the latest change wins. For each
+Each policy, grant, ACL and tenant field is merged separately, and the latest change wins. For each
 setting, the record stores a stamp: the time and cluster of the last change, and a hash of the
 value.
 
@@ -33,6 +33,13 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
+_ACL: Final = "acl "
+_SHARES_ACLS: Final = "shares_acls"
+"""The field of a namespace record that says that its stamps of ACLs are valid.
+
+An older release stores such a stamp without the ACL, and then reports the ACL as `null`. That must
+not count as a deletion, so a deleted ACL has the value `false`.
+"""
 _ENDED: Final = "ended_grants"
 """The field of a namespace record that remembers the grants on deleted topics.
 
@@ -91,6 +98,9 @@ class SharedSettings:
         """
         path, empty = _place(name)
         shared = [one for one in theirs if one.key not in _LOCAL]
+        if dropped := {one for one in shared if one.key.startswith(_ACL) and one.value == "null"}:
+            shared = [one for one in shared if one not in dropped]
+            _log.warning("%s: cluster %s ignores the ACLs; upgrade it", name, min(dropped).cluster)
 
         async def attempt() -> list[Stamped]:
             record, version = await self._read(path, empty if create else None)
@@ -242,6 +252,7 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
         **{field: record[field] for field in _TENANT_FIELDS if record.get(field)},
         **{POLICY + name: value for name, value in record.get("policies", {}).items()},
         **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())},
+        **{_ACL + _digest(json.dumps(one)): one for one in record.get("acls", ())},
     }
 
 
@@ -252,7 +263,10 @@ def _stamped(
     # Later than all that was seen, even if this cluster's clock is behind.
     now_ms = max([now_ms, *(stamp[0] + 1 for stamp in stamps.values())])
     for key in sorted({*values, *stamps} - _LOCAL):
-        value = json.dumps(values.get(key), sort_keys=True)
+        is_acl = key.startswith(_ACL)
+        if is_acl and key not in values and _SHARES_ACLS not in record:
+            continue
+        value = json.dumps(values.get(key, False if is_acl else None), sort_keys=True)
         time_ms, cluster, digest = stamps.get(key, (0, "", ""))
         if key in changes or digest != _digest(value):
             time_ms, cluster = now_ms, own_name
@@ -276,13 +290,17 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
     fields: dict[str, Any] = {
         field: value
         for field, value in record.items()
-        if field not in (*_TENANT_FIELDS, "policies", "grants")
+        if field not in (*_TENANT_FIELDS, "policies", "grants", "acls")
     } | {STAMPS: stamps}
     for key, value in values.items():
         if value is not None and key.startswith(POLICY):
             fields.setdefault("policies", {})[key.removeprefix(POLICY)] = value
         elif value is not None and key.startswith(_GRANT):
             fields.setdefault("grants", []).append(value)
+        elif key.startswith(_ACL):
+            fields[_SHARES_ACLS] = True
+            if value:
+                fields.setdefault("acls", []).append(value)
         elif value is not None and key in _TENANT_FIELDS:
             fields[key] = value
     encoded = encode_record(fields)

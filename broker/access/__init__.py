@@ -6,6 +6,7 @@ caller's identity), and decides whether the principal may do an operation on a r
 Modules, in reading order:
 
 - `rules`: the permission that each operation requires
+- `acl_rules`: the ACLs that each operation requires
 - `control`: identifies callers and authorizes operations
 - `authenticator`: verifies credentials through the providers, and caches the results
 - `authorizer`: asks a custom authorization provider, and caches the results
@@ -16,6 +17,7 @@ Modules, in reading order:
 - `broker_tokens`: the tokens with which brokers authenticate to each other
 - `context`: remembers on whose behalf the current task works
 - `reauthorization`: rechecks open streams when credentials or grants change
+- `filtered_watches`: leaves denied topics out of watches
 - `audit`: logs administrative changes
 - `refusals`: logs and lists refused requests
 - `opening`: builds access control from the settings

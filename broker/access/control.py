@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
+from broker.access import acl_rules
 from broker.access.authenticator import Authenticator, credentials_of
 from broker.access.authorizer import Authorizer
 from broker.access.refusals import Refusals
 from broker.access.rules import (
     DELETES_POLICIES,
+    LOOKUP,
     METRICS,
     PEER_OPERATIONS,
     PROTECTED_POLICIES,
@@ -27,9 +29,11 @@ from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
 from magnetar.mqtt_filters import split_grant_topic
 from magnetar.runtime.clock import Clock, SystemClock
+from magnetar.topic import TopicName
 from metadata.cluster import ClusterKeys
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
+from tenants.acl_index import CREATE, DESCRIBE, TOPIC, CallerAcls
 from tenants.grants import GrantCache
 from tenants.users import UserCache
 
@@ -37,6 +41,8 @@ if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens
 
 ALL_TENANTS: Final = "*"
+TopicFilter = Callable[[str], bool]
+"""Returns whether a caller may see the topic with this full name."""
 
 
 class AccessControl:
@@ -75,6 +81,10 @@ class AccessControl:
         self._grants_cache = grants_cache
         self._clock = clock or SystemClock()
         self.refusals = Refusals(self._clock)
+        self._callbacks: list[Callable[[], None]] = []
+        for cache in (grants_cache, users):
+            if cache is not None:
+                cache.on_change(self._changed)  # a cache reports evictions to only one callback
         self.scram = scram or ScramGuard(ClusterKeys(b""), AuthenticationLimits(), self._clock)
 
     @property
@@ -146,11 +156,12 @@ class AccessControl:
         return "" if self._brokers is None else self._brokers.header(principal)
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Register a callback for changes of grants, administrators, users or revoked tokens."""
-        if self._grants_cache is not None:
-            self._grants_cache.on_change(callback)
-        if self._users is not None:
-            self._users.on_change(callback)
+        """Register a callback for changes of permissions, users or revoked tokens."""
+        self._callbacks.append(callback)
+
+    def _changed(self) -> None:
+        for callback in self._callbacks:
+            callback()
 
     def stop(self) -> None:
         """Cancel the metadata watches and the credential checks in progress."""
@@ -189,6 +200,57 @@ class AccessControl:
         if not self._enforced or principal.is_broker:
             return True
         return await self._refusal(principal.current, operation, resource) is None
+
+    async def topic_filter(self, principal: Principal, namespace: Resource) -> TopicFilter | None:
+        """Return the filter for a list of a namespace's topics, or None if no ACL hides any."""
+        acls = await self._acls_that_apply(principal, namespace) if self._enforced else None
+        if acls is None or not acls.deny(TOPIC, DESCRIBE, None):
+            return None
+        if self._replicates(principal.names_in(""), namespace.tenant):
+            return None
+        return lambda topic: (
+            not acl_rules.denies_topic(acls, DESCRIBE, TopicName.parse(topic).base.full)
+        )
+
+    async def has_denials(self, principal: Principal, operation: str, namespace: Resource) -> bool:
+        """Return whether an ACL denies the caller this ACL operation on a topic of a namespace."""
+        acls = await self._acls_that_apply(principal, namespace)
+        return acls is not None and acls.deny(TOPIC, operation, None)
+
+    async def check_not_denied(
+        self, principal: Principal, operation: str, resource: Resource
+    ) -> None:
+        """Like `check`, for a resource that is reached indirectly. Only a denial refuses it."""
+        acls = await self._acls_that_apply(principal, resource)
+        if acls is not None and acl_rules.denied(acls, operation, resource):
+            await self.check(principal, operation, resource)
+
+    async def check_auto_creation(
+        self, principal: Principal, topic: Resource, is_missing: Callable[[], Awaitable[bool]]
+    ) -> None:
+        """Like `check`, for a request that creates its topic if it is missing.
+
+        Any grant on the topic allows that. With ACLs, it requires Create.
+        """
+        if await self._acls_that_apply(principal, topic) is not None:
+            creating = topic.requiring(CREATE)
+            if await self._refusal(principal.current, LOOKUP, creating) and await is_missing():
+                await self.check(principal, LOOKUP, creating)
+
+    async def _acls_that_apply(self, principal: Principal, resource: Resource) -> CallerAcls | None:
+        """Return None if the namespace has no ACLs, or if the caller is exempt from them."""
+        if self._grants_cache is None or principal.is_broker:
+            return None
+        try:
+            _, index = await self._grants_cache.permissions(resource.tenant, resource.namespace)
+        except MagnetarError:
+            if self._enforced:
+                raise
+            return None
+        principal = principal.current
+        if index is None or principal.names_in("") & self._superusers:
+            return None
+        return index.of(principal.names_in(resource.tenant), principal.host)
 
     async def granted_topics(self, principal: Principal, resource: Resource) -> list[str]:
         """Return the topics of a namespace on which the caller's roles have their own grants."""
@@ -248,6 +310,15 @@ class AccessControl:
         assert self._grants_cache is not None
         role, authorizer = principal.role, self._authorizer
         roles = principal.names_in(resource.tenant)
+        grants: tuple[Grant, ...] = ()
+        acls = None
+        if resource.namespace:
+            grants, index = await self._grants_cache.permissions(
+                resource.tenant, resource.namespace
+            )
+            acls = None if index is None else index.of(roles, principal.host)
+        if acls is not None and (denied := acl_rules.denied(acls, operation, resource)):
+            return NotPermitted(acl_rules.denial_message(role, denied, resource))
         decision = authorizer and await authorizer.decide(principal, need, operation, resource)
         if authorizer and decision is False:
             return NotPermitted(
@@ -256,18 +327,25 @@ class AccessControl:
             )
         if decision or roles.intersection(await self._grants_cache.administrators(resource.tenant)):
             return await self._refusal_to_delete(role, operation, resource)
+        if need is not Need.TENANT and any(
+            one.role in roles and _allows(one, need, resource) for one in grants
+        ):
+            return None
+        required = acl_rules.allowable(operation, resource) if resource.namespace else []
+        missing = [one for one in required if acls is None or not acl_rules.is_allowed(acls, one)]
+        if required and not missing:
+            return await self._refusal_to_delete(role, operation, resource)
+        by_acl = ""
+        if missing and (acls is not None or not resource.topic) and missing[0].name is not None:
+            by_acl = acl_rules.allowing_command(principal.name, missing[0], resource)
+            by_acl = f"; or, for this alone: {by_acl}"
         if need is Need.TENANT:
             return NotPermitted(
                 f"role {role!r} may not do {operation} on {resource}, which is for administrators"
                 " of the tenant; an administrator or a superuser can run: magnetar admin"
-                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}"
+                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}{by_acl}"
             )
-        grants: tuple[Grant, ...] = ()
-        if resource.namespace:
-            grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
-        if any(one.role in roles and _allows(one, need, resource) for one in grants):
-            return None
-        return NotPermitted(_missing(role, need, resource, grants))
+        return NotPermitted(_missing(role, need, resource, grants) + by_acl)
 
     def _replicates(self, roles: Collection[str], tenant: str) -> bool:
         return any(

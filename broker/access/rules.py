@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from enum import Enum
 from typing import Final, Self
 
@@ -97,6 +97,8 @@ RULES: Final[Mapping[str, Need]] = {
     "namespaces.update": Need.TENANT,
     "permissions.list": Need.TENANT,
     "permissions.set": Need.TENANT,
+    "acls.list": Need.TENANT,
+    "acls.set": Need.TENANT,
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,
@@ -164,20 +166,38 @@ RULES: Final[Mapping[str, Need]] = {
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """The target of an operation: the cluster, a tenant, a namespace, a topic or a subscription."""
+    """The target of an operation: the cluster, a tenant, a namespace, or something in that."""
 
     tenant: str = ""
     namespace: str = ""
     topic: str = ""
     """The full topic name. For a partition, this is the name of its partitioned topic."""
     subscription: str = ""
+    is_fixed_subscription: bool = False
+    """Whether the protocol, not the client, names the subscription. Then it is no group in ACLs."""
+    group: str | None = None
+    transactional_id: str | None = None
+    acl_operation: str = ""
+    """The ACL operation that this request requires, if it is not the one of `ACL_RULES`."""
     is_mqtt_filter: bool = field(default=False, kw_only=True)
     """Whether `topic` stands for an MQTT topic filter. Only then does a grant on one apply."""
 
     @classmethod
-    def of(cls, name: TopicName, subscription: str = "") -> Self:
+    def of(cls, name: TopicName, subscription: str = "", *, is_fixed: bool = False) -> Self:
         base = name.base
-        return cls(base.tenant, base.namespace, base.full, subscription)
+        return cls(base.tenant, base.namespace, base.full, subscription, is_fixed)
+
+    def with_group(self, group: str) -> Self:
+        """Return a consumer group of this namespace. For grants, it is a subscription."""
+        return type(self)(self.tenant, self.namespace, subscription=group, group=group)
+
+    def with_transactional_id(self, name: str) -> Self:
+        """Return a transactional id of this namespace. For grants, it is the whole namespace."""
+        return type(self)(self.tenant, self.namespace, transactional_id=name)
+
+    def requiring(self, acl_operation: str) -> Self:
+        """Return this resource for a request that requires another ACL operation than usual."""
+        return replace(self, acl_operation=acl_operation) if acl_operation else self
 
     @classmethod
     def named(

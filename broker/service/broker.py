@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from typing import TypeVar
 
+from broker.access.filtered_watches import FilteredWatch, FilteredWatches
 from broker.access.reauthorization import Ending
 from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
 from broker.api.request_limits import check_consumer_name
@@ -120,6 +121,7 @@ class Broker:
         self._membership = parts.membership
         self._locator = parts.locator
         self._reauthorizer = parts.reauthorizer
+        self._filtered_watches = FilteredWatches(self.access, self.spawn)
         self._runner = BrokerRunner(context, parts)
 
     # --- finding topics
@@ -147,6 +149,8 @@ class Broker:
                 loaded if it is non-persistent, or is taken over from a registered broker.
         """
         name = await self._authorize(principal, LOOKUP, topic)
+        if create and not must_exist:
+            await self._authorize_creation(principal, name)
         return await self._locator.lookup(
             name, unreachable_address, create=create, must_exist=must_exist, load=load
         )
@@ -173,7 +177,9 @@ class Broker:
         self._membership.check_serving()
         await self.permit(principal, WATCH, Resource(tenant, local))
         await self.resolver.resolve(TopicName(True, tenant, local, "any"))
-        return await self.internal_topics.users_topics(tenant, local)
+        found = await self.internal_topics.users_topics(tenant, local)
+        is_visible = await self.access.topic_filter(principal, Resource(tenant, local))
+        return {name: found[name] for name in filter(is_visible, found)}
 
     async def watch_topics(
         self,
@@ -197,13 +203,20 @@ class Broker:
         for resource in [everywhere] if pattern or not watched else watched:
             await self.permit(principal, WATCH, resource)
         watches = self.parts.topic_watches
-        watcher = await watches.open(namespace, pattern, topics, on_topics, ended)
+        filtered = FilteredWatch(principal, everywhere, on_topics, ended)
+        try:
+            await self._filtered_watches.add(filtered)
+            watcher = await watches.open(namespace, pattern, topics, filtered.report, ended)
+        except BaseException:
+            self._filtered_watches.remove(filtered)
+            raise
         watching = Ending(ended)
         for resource in [everywhere] if pattern else watched:
             self._reauthorizer.add(principal, WATCH, resource, watching)
 
         def cancel() -> None:
             watching.closed = True
+            self._filtered_watches.remove(filtered)
             watches.close(watcher)
 
         return cancel
@@ -398,7 +411,19 @@ class Broker:
         name = TopicName.parse(topic)
         self._membership.check_serving()
         await self.permit(principal, operation, Resource.of(name, subscription))
+        if operation in (PRODUCE, CONSUME):
+            await self._authorize_creation(principal, name)
         return name
+
+    async def _authorize_creation(self, principal: Principal, name: TopicName) -> None:
+        """Refuse a request that would create a persistent topic that the caller may not create."""
+
+        async def is_missing() -> bool:
+            is_created = (await self.resolver.resolve(name)).auto_create_topics
+            return is_created and await self.catalog.find(name.base) is None
+
+        if name.persistent and self.access.on:
+            await self.access.check_auto_creation(principal, Resource.of(name), is_missing)
 
     async def _authorize_consumer(
         self, principal: Principal, request: OpenConsumer

@@ -17,13 +17,14 @@ from magnetar.errors import TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.levels import KAFKA_DATA
+from tenants.acl_index import DESCRIBE
 
 
 class OffsetRequests:
     """Authorizes these requests. They create no topic, and raise the same errors as `Broker`.
 
-    A `namespace` is a `Resource` with a tenant and a namespace. A group needs the permission to
-    consume in its whole namespace, with the group's name as the subscription.
+    A `namespace` is a `Resource` with a tenant and a namespace. A group needs an ACL, or the grant
+    to consume in its whole namespace, with the group's name as the subscription.
     """
 
     def __init__(self, context: RequestContext) -> None:
@@ -83,9 +84,11 @@ class OffsetRequests:
         """Return the valid values of `Commit.topic_created_ms`. A new commit gets the first."""
         return await self._leaders.creation_times(topic, index)
 
-    async def fetcher(self, principal: Principal, operation: str, name: TopicName) -> Fetcher:
+    async def fetcher(
+        self, principal: Principal, operation: str, name: TopicName, acl_operation: str = ""
+    ) -> Fetcher:
         """Load a partition here. A caller that keeps the result must authorize each later use."""
-        await self._authorize(principal, operation, Resource.of(name))
+        await self._authorize(principal, operation, Resource.of(name).requiring(acl_operation))
         return (await self._leaders.open(name)).open_fetcher()
 
     # --- consumer groups
@@ -94,22 +97,24 @@ class OffsetRequests:
         self, principal: Principal, namespace: Resource, group: str
     ) -> BrokerRegistration | None:
         """Return the broker that coordinates a group, or None if no broker can now."""
-        await self._authorize(principal, CONSUME, _group_resource(namespace, group))
+        await self._authorize(principal, CONSUME, namespace.with_group(group).requiring(DESCRIBE))
         name = await self._leaders.coordinator_topic(_topic(namespace, topic_of(group)))
         return await self._leaders.leader_of(name)
 
     async def coordinator(
-        self, principal: Principal, namespace: Resource, group: str
+        self, principal: Principal, namespace: Resource, group: str, acl_operation: str = ""
     ) -> Coordinator:
         """Return a group's coordinator, for one request that concerns only that group."""
-        await self._authorize(principal, CONSUME, _group_resource(namespace, group))
+        await self._authorize(
+            principal, CONSUME, namespace.with_group(group).requiring(acl_operation)
+        )
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
         return topic.features.open(Groups).open_coordinator()
 
     async def list_groups(
         self, principal: Principal, namespace: Resource
     ) -> list[GroupDescription | AssignedDescription]:
-        """Return the groups that this broker coordinates and that the caller may use."""
+        """Return the groups that this broker coordinates and that the caller may describe."""
         await self._authorize(principal, "cluster.get", Resource())
         found: list[GroupDescription | AssignedDescription] = []
         for local in GROUP_TOPICS:
@@ -121,13 +126,11 @@ class OffsetRequests:
         return [
             one
             for one in found
-            if await self._access.allows(principal, CONSUME, _group_resource(namespace, one.group))
+            if await self._access.allows(
+                principal, CONSUME, namespace.with_group(one.group).requiring(DESCRIBE)
+            )
         ]
 
 
 def _topic(namespace: Resource, local: str) -> TopicName:
     return TopicName(True, namespace.tenant, namespace.namespace, local)
-
-
-def _group_resource(namespace: Resource, group: str) -> Resource:
-    return Resource(namespace.tenant, namespace.namespace, subscription=group)

@@ -52,8 +52,8 @@ class MqttRequests:
     ) -> Rights:
         """Return a connection's rights. Raises Unauthorized if it has none."""
         self._context.membership.check_serving()
-        access, whole = self._access, Resource.of(topic, SUBSCRIPTION)
-        rights = Rights(is_administrator=await access.allows(principal, "topics.delete", whole))
+        access, whole = self._access, Resource.of(topic, SUBSCRIPTION, is_fixed=True)
+        rights = Rights(is_administrator=await access.allows(principal, "topics.terminate", whole))
         used: list[tuple[str, Resource]] = []
         for operation in (PRODUCE, CONSUME):
             if await access.allows(principal, operation, whole):

@@ -47,6 +47,7 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
+from tenants.acl_index import WRITE
 from tenants.errors import NamespaceNotFound
 
 MAX_ARGUMENTS_BYTES: Final = 16 << 10
@@ -224,6 +225,8 @@ class ExchangeRequests:
             await self._on_queue(principal, CONSUME, namespace, wanted.name)
             key = wanted.rules.dead_letter_routing_key
             await self._may_publish(principal, namespace, exchange, key)
+            if exchange:
+                await self._check_any_queue(principal, namespace)
         async with self.in_time():
             topic = named_topic(namespace, wanted.name)
             if wanted.is_temporary:
@@ -342,6 +345,23 @@ class ExchangeRequests:
         for key in message.routing_keys if not message.exchange else [""]:
             await self._may_publish(principal, namespace, message.exchange, key)
 
+    async def check_routed(self, principal: Principal, namespace: str, queues: list[Queue]) -> None:
+        """Raise Unauthorized if an ACL denies the caller writing to one of a message's queues."""
+        access = self._access
+        if access.on and await access.has_denials(
+            principal, WRITE, Resource.named(namespace=namespace)
+        ):
+            for queue in queues:
+                if queue.holds_delayed:
+                    await self._check_any_queue(principal, namespace)
+                await access.check_not_denied(
+                    principal, PRODUCE, queue_resource(namespace, queue.name)
+                )
+
+    async def _check_any_queue(self, principal: Principal, namespace: str) -> None:
+        """A message that is routed later, without its publisher, can reach any queue."""
+        await self._access.check_not_denied(principal, PRODUCE, Resource.named(namespace=namespace))
+
     def route_now(self, namespace: str, message: Message) -> list[Queue] | None:
         """Like `route`, but return None instead of waiting."""
         if (topology := self.router.follower(namespace).current) is None:
@@ -383,6 +403,7 @@ class ExchangeRequests:
         check_size(len(message.body), await self.open_namespace(principal, namespace))
         async with self.in_time():
             if queues := await self.route(namespace, message):
+                await self.check_routed(principal, namespace, queues)
                 await done(lambda on_done: self.store(namespace, queues, message, on_done))
         return queues
 
@@ -403,7 +424,7 @@ def publish_resource(namespace: str, key: str | None) -> Resource:
 def queue_resource(namespace: str, queue: str) -> Resource:
     """All queues for direct replies have one name in grants."""
     name = REPLY_TO if queue.startswith(REPLY_PREFIX) else queue
-    return Resource.of(named_topic(namespace, name), SUBSCRIPTION)
+    return Resource.of(named_topic(namespace, name), SUBSCRIPTION, is_fixed=True)
 
 
 def _for_queue(queue: str, operation: str) -> str:

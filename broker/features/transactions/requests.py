@@ -39,6 +39,7 @@ from magnetar.topic import TopicName
 from magnetar.wire.errors import RETRYABLE
 from metadata.brokers import PULSAR, BrokerRegistration
 from metadata.levels import TRANSACTIONS
+from tenants.acl_index import DESCRIBE
 
 RETRY_FOR_S: Final = 10.0
 RETRY_S: Final = 0.1
@@ -197,25 +198,32 @@ class TransactionRequests:
         participant = opened.features.open(Transactions).open_participant()
         await participant.acknowledge(transaction_id, found, individual, cumulative)
 
-    # --- Kafka's producers, which need the permission to produce in their whole namespace
+    # --- Kafka's producers, which need an ACL, or the grant to produce in their whole namespace
 
     async def find_coordinator(
         self, principal: Principal, namespace: Resource, transactional_id: str
     ) -> BrokerRegistration | None:
         """Return the broker that coordinates a transactional id, or None if none can now."""
-        name = await self._topic_of(principal, namespace, transactional_id)
+        name = await self._topic_of(principal, namespace, transactional_id, DESCRIBE)
         return await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
 
     async def transactional_ids(
-        self, principal: Principal, namespace: Resource, transactional_id: str
+        self,
+        principal: Principal,
+        namespace: Resource,
+        transactional_id: str,
+        acl_operation: str = "",
     ) -> TransactionalIds:
         """Return the coordinator of an id, for one request that concerns only that id."""
-        name = await self._topic_of(principal, namespace, transactional_id)
+        name = await self._topic_of(principal, namespace, transactional_id, acl_operation)
         topic = await self._leaders.open_hidden(name)
         return topic.features.open(Transactions).open_transactional_ids()
 
-    async def _topic_of(self, principal: Principal, namespace: Resource, name: str) -> TopicName:
-        await self._authorize(principal, PRODUCE, namespace)
+    async def _topic_of(
+        self, principal: Principal, namespace: Resource, name: str, acl_operation: str
+    ) -> TopicName:
+        resource = namespace.with_transactional_id(name).requiring(acl_operation)
+        await self._authorize(principal, PRODUCE, resource)
         if not 0 < len(name.encode()) <= MAX_ID_BYTES:
             raise InvalidArgument(f"invalid transactional id; use 1 to {MAX_ID_BYTES:,} bytes")
         return _coordinator(namespace, _hash(name))
@@ -223,8 +231,8 @@ class TransactionRequests:
     async def list_transactional_ids(
         self, principal: Principal, namespace: Resource
     ) -> list[TransactionalIdDescription]:
-        """Return the ids that this broker coordinates."""
-        await self._authorize(principal, PRODUCE, namespace)
+        """Return the ids that this broker coordinates and that the caller may describe."""
+        await self._authorize(principal, "cluster.get", Resource())
         found: list[TransactionalIdDescription] = []
         for number in range(len(TRANSACTION_TOPICS)):
             with suppress(TopicNotFound):
@@ -232,12 +240,17 @@ class TransactionRequests:
                 if await self._leaders.is_here(name):
                     feature = (await self._leaders.open(name)).features.open(Transactions)
                     found += feature.open_transactional_ids().describe_all()
-        return found
+        visible = []
+        for one in found:
+            resource = namespace.with_transactional_id(one.transactional_id).requiring(DESCRIBE)
+            if await self._access.allows(principal, PRODUCE, resource):
+                visible.append(one)
+        return visible
 
     async def group_topic(self, principal: Principal, namespace: Resource, group: str) -> TopicName:
         """Return the participant through which a transaction commits a group's offsets."""
         tenant, local = namespace.tenant, namespace.namespace
-        await self._authorize(principal, CONSUME, Resource(tenant, local, subscription=group))
+        await self._authorize(principal, CONSUME, namespace.with_group(group))
         return await self._leaders.coordinator_topic(
             TopicName(True, tenant, local, topic_of(group))
         )

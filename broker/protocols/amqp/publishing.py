@@ -165,6 +165,7 @@ class Publishing:
             queues = client.requests.route_now(client.namespace, message)
         if queues is None:
             queues = await self._route_when_possible(message)
+        await client.requests.check_routed(client.principal, client.namespace, queues)
         self._published = number = self._published + 1
         if queues:
             client.pending_bytes += (size_bytes := message.size_bytes)

@@ -21,7 +21,8 @@ The sessions:
 - `cluster`: describes brokers, topics and leaders.
 - `produce`, `fetch`: write and read records.
 - `topics`: creates, changes and deletes topics.
-- `maintenance`: answers tools that ask about replicas and ACLs.
+- `maintenance`: answers tools that ask about replicas.
+- `acls`: describes, creates and deletes ACLs.
 - `groups`, `consumers`: the members of classic groups, and of those that the coordinator assigns.
 - `commits`: the offsets of groups.
 - `transactions`: producer ids, and the transactions of producers.

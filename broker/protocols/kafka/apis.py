@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from broker.protocols.kafka.codec import Parts, Reader, decode, encode
 from broker.protocols.kafka.messages import (
+    acls,
     cluster,
     commits,
     consumers,
@@ -68,7 +69,9 @@ APIS: Final = {
         Api(25, 0, 3, 3, txn.AddOffsetsToTxnRequest, txn.TxnResponse),
         Api(26, 0, 3, 3, txn.EndTxnRequest, txn.TxnResponse),
         Api(28, 0, 3, 3, txn.TxnOffsetCommitRequest, txn.PartitionsResponse),
-        Api(29, 1, 3, 2, maintenance.DescribeAclsRequest, maintenance.DescribeAclsResponse),
+        Api(29, 1, 3, 2, acls.DescribeAclsRequest, acls.DescribeAclsResponse),
+        Api(30, 1, 3, 2, acls.CreateAclsRequest, acls.CreateAclsResponse),
+        Api(31, 1, 3, 2, acls.DeleteAclsRequest, acls.DeleteAclsResponse),
         Api(32, 1, 4, 4, topics.DescribeConfigsRequest, topics.DescribeConfigsResponse),
         Api(33, 0, 2, 2, topics.AlterConfigsRequest, topics.AlterConfigsResponse),
         Api(36, 0, 2, 2, cluster.SaslAuthenticateRequest, cluster.SaslAuthenticateResponse),

@@ -10,9 +10,9 @@ from hashlib import blake2b
 from typing import Any, Final, TypeVar
 
 from broker.access.audit import audited
-from broker.access.rules import Resource
+from broker.access.rules import LOOKUP, Resource
 from broker.api.internal_topics import stores_state
-from broker.api.requests import Principal, TopicDescription
+from broker.api.requests import SYSTEM, Principal, TopicDescription
 from broker.features.groups.coordinator import Coordinator
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.handler import HandlerContext
@@ -81,9 +81,9 @@ class Client:
             True, self.namespace.tenant, self.namespace.namespace, partition
         ).base.local
 
-    async def coordinator(self, group: str) -> Coordinator:
+    async def coordinator(self, group: str, acl_operation: str = "") -> Coordinator:
         """Authorize the use of a group, and return its coordinator, which must be this broker."""
-        return await self.requests.coordinator(self.principal, self.namespace, group)
+        return await self.requests.coordinator(self.principal, self.namespace, group, acl_operation)
 
     def audited(self, action: str) -> AbstractContextManager[None]:
         """Return a context that writes an action on this namespace to the audit log."""
@@ -92,6 +92,20 @@ class Client:
     async def describe(self, local: str) -> TopicDescription:
         """Describe a topic of this connection's namespace. Raises TopicNotFound."""
         return await self.requests.describe(self.principal, self.name_of(local))
+
+    async def describe_authorized(self, name: TopicName) -> TopicDescription:
+        """Describe a topic for a request that was authorized, and needs no right to describe."""
+        return await self.requests.describe(SYSTEM, name)
+
+    async def refused(self, names: Iterable[str], acl_operation: str) -> set[str]:
+        """Return those of the topics for which the client has neither this ACL nor a grant."""
+        refused, allows = set[str](), self.broker.access.allows
+        for local in {*names}:
+            with suppress(InvalidTopicName):
+                resource = Resource.of(self.name_of(local)).requiring(acl_operation)
+                if not await allows(self.principal, LOOKUP, resource):
+                    refused.add(local)
+        return refused
 
     async def existing(self, names: Iterable[str]) -> dict[str, TopicDescription]:
         """Describe those of the topics that exist. Raises if that is unknown for one of them."""
@@ -112,12 +126,12 @@ class Client:
         return blake2b(identity.encode(), digest_size=16).digest()
 
     def administration(
-        self, operation: str, name: TopicName, audit: str = ""
+        self, operation: str, name: TopicName, audit: str = "", acl_operation: str = ""
     ) -> AbstractAsyncContextManager[AdministrationApi]:
         """Return a context that authorizes an admin operation, and logs `audit` if it is given."""
         entry = AuditEntry(audit) if audit else None
         return self.context.administration.request(
-            self.principal, operation, Resource.of(name), audit=entry
+            self.principal, operation, Resource.of(name).requiring(acl_operation), audit=entry
         )
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:

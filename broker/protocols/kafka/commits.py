@@ -22,6 +22,7 @@ from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Cod
 from broker.protocols.kafka.groups import topics_in
 from broker.protocols.kafka.messages import commits as wire
 from broker.protocols.kafka.messages.transactions import PartitionsResponse, TxnOffsetCommitRequest
+from tenants.acl_index import DELETE, DESCRIBE, READ
 
 CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
 
@@ -74,12 +75,12 @@ class Commits:
         self, group: str, wanted: Sequence[wire.WantedOffsets] | None, require_stable: bool
     ) -> wire.GroupOffsets:
         try:
-            coordinator = await self._client.coordinator(group)
+            coordinator = await self._client.coordinator(group, DESCRIBE)
             pending = coordinator.pending_partitions(group) if require_stable else set()
             commits = await coordinator.offsets(group)
             known = map(self._client.topic_of, [*commits, *sorted(pending)])
-            names = known if wanted is None else (one.name for one in wanted)
-            topics = await self._client.existing(names)
+            names = [*known] if wanted is None else [one.name for one in wanted]
+            topics, refused = await self._topics(names, DESCRIBE)
         except FAILURES as error:
             code = code_of(error, GROUPS)  # version 1 has only the partitions' codes
             failed = [
@@ -94,22 +95,35 @@ class Commits:
         for one in everything if wanted is None else _without_repeats(wanted):
             topic = topics.get(one.name)
             offsets = [await self._offset(topic, index, commits, pending) for index in one.indexes]
+            if one.name in refused:
+                code = Code.TOPIC_AUTHORIZATION_FAILED
+                offsets = [wire.PartitionOffset(index, error=code) for index in one.indexes]
             if wanted is None:
                 offsets = [found for found in offsets if found.offset != NO_OFFSET or found.error]
             if offsets:
                 results.append(wire.TopicOffsets(one.name, offsets))
         return wire.GroupOffsets(group, results)
 
+    async def _topics(
+        self, names: Sequence[str], acl_operation: str
+    ) -> tuple[dict[str, TopicDescription], set[str]]:
+        """Return the permitted topics that exist, and the names of those that are refused."""
+        refused = await self._client.refused(names, acl_operation)
+        return await self._client.existing(one for one in names if one not in refused), refused
+
     async def _commits(
         self, request: CommitRequest, results: Sequence[wire.TopicResult]
     ) -> list[Commit]:
         """Return the valid commits, and put the errors of the others into `results`."""
-        topics, commits = await self._client.existing(one.name for one in request.topics), []
+        topics, refused = await self._topics([one.name for one in request.topics], READ)
+        commits = []
         for at, found in enumerate(results):
             topic = topics.get(found.name)
             for place, result in enumerate(found.partitions):
                 one = request.topics[at].partitions[place]
-                if topic is None or one.index not in topic.indexes:
+                if found.name in refused:
+                    result.error = Code.TOPIC_AUTHORIZATION_FAILED
+                elif topic is None or one.index not in topic.indexes:
                     result.error = Code.UNKNOWN_TOPIC_OR_PARTITION
                 elif len((metadata := one.metadata or "").encode()) > MAX_METADATA_BYTES:
                     result.error = Code.OFFSET_METADATA_TOO_LARGE
@@ -145,14 +159,16 @@ class Commits:
         """Delete a group's offsets, except those of topics that its members subscribe to."""
         results, partitions = list[wire.TopicResult](), list[str]()
         try:
-            coordinator = await self._client.coordinator(request.group)
-            topics = await self._client.existing(one.name for one in request.topics)
+            coordinator = await self._client.coordinator(request.group, DELETE)
+            topics, refused = await self._topics([one.name for one in request.topics], READ)
             subscribed = _subscribed(coordinator.describe(request.group))
             for wanted in request.topics:
                 topic, found = topics.get(wanted.name), [*map(wire.PartitionResult, wanted.indexes)]
                 results.append(wire.TopicResult(wanted.name, found))
                 for one in found:
-                    if topic is None or one.index not in topic.indexes:
+                    if wanted.name in refused:
+                        one.error = Code.TOPIC_AUTHORIZATION_FAILED
+                    elif topic is None or one.index not in topic.indexes:
                         one.error = Code.UNKNOWN_TOPIC_OR_PARTITION
                     elif wanted.name in subscribed:
                         one.error = Code.GROUP_SUBSCRIBED_TO_TOPIC

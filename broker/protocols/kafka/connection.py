@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, cast
 
 from broker.protocols.handler import HandlerContext
+from broker.protocols.kafka.acls import Acls
 from broker.protocols.kafka.apis import APIS, SIZE, Header, parse_request, response_frame
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.cluster import Cluster
@@ -19,8 +20,9 @@ from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.fetch import Fetches
 from broker.protocols.kafka.groups import Groups
 from broker.protocols.kafka.login import Login
-from broker.protocols.kafka.maintenance import describe_acls, elect_leaders, list_reassignments
+from broker.protocols.kafka.maintenance import elect_leaders, list_reassignments
 from broker.protocols.kafka.messages import (
+    acls,
     cluster,
     commits,
     consumers,
@@ -272,7 +274,9 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
         topics.IncrementalAlterConfigsRequest: administration.alter_incrementally,
         maintenance.ElectLeadersRequest: partial(elect_leaders, client),
         maintenance.ListPartitionReassignmentsRequest: list_reassignments,
-        maintenance.DescribeAclsRequest: describe_acls,
+        acls.DescribeAclsRequest: Acls(client).describe,
+        acls.CreateAclsRequest: Acls(client).create,
+        acls.DeleteAclsRequest: Acls(client).delete,
         groups.JoinGroupRequest: members.join,
         groups.SyncGroupRequest: members.sync,
         groups.HeartbeatRequest: members.heartbeat,

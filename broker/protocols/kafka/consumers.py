@@ -19,6 +19,7 @@ from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, described
 from broker.protocols.kafka.messages import consumers as wire
 from magnetar.errors import InvalidArgument
+from tenants.acl_index import DESCRIBE
 
 WAITING_INTERVAL_MS: Final = 200
 """The heartbeat interval of a member that waits for partitions."""
@@ -96,7 +97,17 @@ class Consumers:
             except InvalidArgument as error:
                 raise Refusal(Code.INVALID_REGULAR_EXPRESSION, str(error)) from None
             self._matched = wanted.pattern, now_s, (names := [one.local for one in found])
+        await self._check_topics(wanted.topics)
+        refused = await client.refused(names, DESCRIBE)
+        names = [one for one in names if one not in refused]
         return (await client.existing([*wanted.topics, *names])).values()
+
+    async def _check_topics(self, names: Iterable[str]) -> None:
+        if await self._client.refused(names, DESCRIBE):
+            raise Refusal(
+                Code.TOPIC_AUTHORIZATION_FAILED,
+                "the client may not describe a topic of the group; it needs a grant or an ACL",
+            )
 
     async def describe(
         self, request: wire.ConsumerGroupDescribeRequest
@@ -105,12 +116,14 @@ class Consumers:
         results = []
         for group in dict.fromkeys(request.groups):
             try:
-                coordinator = await self._client.coordinator(group)
+                coordinator = await self._client.coordinator(group, DESCRIBE)
                 if not isinstance(found := coordinator.describe(group), AssignedDescription):
                     raise Refusal(
                         Code.GROUP_ID_NOT_FOUND,
                         "the group is empty or uses the classic protocol; use DescribeGroups",
                     )
+                topics = (x.name for one, _ in found.members for x in one.topics.values())
+                await self._check_topics(topics)
                 results.append(_described(found))
             except FAILURES as error:
                 results.append(wire.DescribedConsumerGroup(*described(error, GROUPS), group))

@@ -41,6 +41,7 @@ class Code(IntEnum):
     INVALID_COMMIT_OFFSET_SIZE = 28
     TOPIC_AUTHORIZATION_FAILED = 29
     GROUP_AUTHORIZATION_FAILED = 30
+    CLUSTER_AUTHORIZATION_FAILED = 31
     UNSUPPORTED_SASL_MECHANISM = 33
     ILLEGAL_SASL_STATE = 34
     UNSUPPORTED_VERSION = 35
@@ -129,6 +130,13 @@ ADMINISTRATION: Final[Codes] = {
     errors.NotSupported: Code.POLICY_VIOLATION,
     errors.ResourceExists: Code.TOPIC_ALREADY_EXISTS,
     errors.ResourceInUse: Code.POLICY_VIOLATION,
+    Exception: Code.REQUEST_TIMED_OUT,
+}
+ACLS: Final[Codes] = {
+    NotPermitted: Code.CLUSTER_AUTHORIZATION_FAILED,
+    errors.InvalidArgument: Code.INVALID_REQUEST,
+    errors.ResourceNotFound: Code.INVALID_REQUEST,
+    errors.NotSupported: Code.POLICY_VIOLATION,
     Exception: Code.REQUEST_TIMED_OUT,
 }
 FINDING: Final[Codes] = {

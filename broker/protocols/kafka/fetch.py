@@ -33,6 +33,7 @@ from broker.protocols.kafka.outbound import batch_of, marker_at
 from broker.topic.fetching.fetcher import Fetcher
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import yield_to_loop
+from tenants.acl_index import DESCRIBE
 
 MAX_WAIT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
@@ -184,7 +185,9 @@ class Fetches:
         self._client = client
         self._fetchers: dict[Key, Fetcher] = {}
 
-    async def _open(self, keys: Iterable[Key]) -> dict[Key, Fetcher | Exception]:
+    async def _open(
+        self, keys: Iterable[Key], acl_operation: str = ""
+    ) -> dict[Key, Fetcher | Exception]:
         """Return the partitions to read. Their topics are authorized for each request."""
         client, known = self._client, self._fetchers
         found: dict[Key, Fetcher | Exception] = {}
@@ -192,7 +195,7 @@ class Fetches:
         missing = []
         for key in keys:
             if (topic := key[0]) not in refusals:
-                refusals[topic] = await self._refusal(topic)
+                refusals[topic] = await self._refusal(topic, acl_operation)
             if (refusal := refusals[topic]) is not None:
                 found[key] = refusal
             elif (fetcher := known.get(key)) is not None and not fetcher.is_closed:
@@ -201,7 +204,7 @@ class Fetches:
                 missing.append(key)
         if missing:
             known = self._fetchers = {key: one for key, one in known.items() if not one.is_closed}
-            found |= await concurrently(missing, self._load)
+            found |= await concurrently(missing, partial(self._load, acl_operation=acl_operation))
             for key in missing:
                 if (
                     isinstance(one := found[key], Fetcher)
@@ -210,20 +213,22 @@ class Fetches:
                     known[key] = one
         return found
 
-    async def _refusal(self, topic: str) -> Exception | None:
+    async def _refusal(self, topic: str, acl_operation: str) -> Exception | None:
         client = self._client
         try:
             await client.broker.permit(
-                client.principal, CONSUME, Resource.of(client.name_of(topic))
+                client.principal,
+                CONSUME,
+                Resource.of(client.name_of(topic)).requiring(acl_operation),
             )
         except FAILURES as error:
             return error
         return None
 
-    async def _load(self, key: Key, operation: str = CONSUME) -> Fetcher:
+    async def _load(self, key: Key, operation: str = CONSUME, acl_operation: str = "") -> Fetcher:
         client = self._client
         name = (await client.describe(key[0])).partition(key[1])
-        return await client.requests.fetcher(client.principal, operation, name)
+        return await client.requests.fetcher(client.principal, operation, name, acl_operation)
 
     async def fetch(self, request: FetchRequest) -> FetchResponse:
         """Respond with session id 0, which makes the client name all partitions each time."""
@@ -252,7 +257,8 @@ class Fetches:
             for topic in request.topics
             for one in topic.partitions
         }
-        fetchers, committed = await self._open(times_ms), request.isolation_level == READ_COMMITTED
+        fetchers = await self._open(times_ms, DESCRIBE)
+        committed = request.isolation_level == READ_COMMITTED
         found = await concurrently(
             times_ms,
             lambda key: _listed(key[1], fetchers[key], times_ms[key], committed),

@@ -19,6 +19,7 @@ from broker.protocols.kafka.codec import Reader, decode
 from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, code_of
 from broker.protocols.kafka.messages import groups as wire
 from magnetar.errors import InvalidFrame
+from tenants.acl_index import DELETE, DESCRIBE
 
 CLASSIC: Final = "classic"
 ID_FIRST_VERSION: Final = 4
@@ -125,7 +126,7 @@ class Groups:
 
     async def _describe(self, group: str) -> wire.DescribedGroup:
         try:
-            found = (await self._client.coordinator(group)).describe(group)
+            found = (await self._client.coordinator(group, DESCRIBE)).describe(group)
             if isinstance(found, GroupDescription):
                 return _described(found)
         except FAILURES as error:
@@ -154,7 +155,7 @@ class Groups:
         results = [*map(wire.DeletedGroup, request.groups)]
         for one in results:
             try:
-                coordinator = await self._client.coordinator(one.group)
+                coordinator = await self._client.coordinator(one.group, DELETE)
                 with self._client.audited(f"delete consumer group {one.group!r:.300}"):
                     await coordinator.delete(one.group)
             except FAILURES as error:

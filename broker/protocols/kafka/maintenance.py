@@ -1,4 +1,4 @@
-"""Answers Kafka's tools about replicas and ACLs. A partition's only replica is its owner."""
+"""Answers Kafka's tools about replicas. A partition's only replica is its owner."""
 
 from __future__ import annotations
 
@@ -32,11 +32,3 @@ async def list_reassignments(
 ) -> wire.ListPartitionReassignmentsResponse:
     """Return no reassignments, because a partition moves without copying records."""
     return wire.ListPartitionReassignmentsResponse()
-
-
-async def describe_acls(_request: wire.DescribeAclsRequest) -> wire.DescribeAclsResponse:
-    """Respond as a Kafka without an authorizer does, which tools expect."""
-    return wire.DescribeAclsResponse(
-        error=Code.SECURITY_DISABLED,
-        message="Magnetar has permissions instead of ACLs; use `magnetar admin permissions`",
-    )

@@ -19,6 +19,7 @@ from magnetar.abridge import quoted
 from magnetar.errors import ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
+from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE_CONFIGS
 from tenants.policies import TopicPolicies
 
 TOPIC, BROKER = 2, 4
@@ -34,7 +35,7 @@ async def create_on_first_use(client: Client, name: TopicName) -> None:
     policies = await client.broker.resolver.resolve(name)
     if not policies.auto_create_topics:
         raise TopicNotFound(f"{name.full} does not exist, and is not created automatically")
-    async with client.administration(LOOKUP, name) as api:
+    async with client.administration(LOOKUP, name, acl_operation=CREATE) as api:
         if name.local == OFFSETS_TOPIC:
             await _create(client, api, name, 1, {"cleanup.policy": "compact"})
         else:
@@ -106,7 +107,7 @@ class Topics:
             partitions = _default_partitions(policies) if partitions == UNSPECIFIED else partitions
             await _create(client, api, name, partitions, given, only_check=only_check)
             if not only_check:
-                result.topic_id = client.topic_id(await client.describe(topic.name))
+                result.topic_id = client.topic_id(await client.describe_authorized(name))
                 policies = await _policies(api, name)
         result.partitions, result.replication_factor = partitions, 1
         result.configs = [
@@ -192,8 +193,8 @@ class Topics:
                 await client.broker.resolver.resolve(client.name_of("-"))
             ), {}
         name = self._topic(wanted.kind, wanted.name)
-        async with client.administration("topics.get", name) as api:
-            await client.describe(wanted.name)
+        async with client.administration("topics.get", name, acl_operation=DESCRIBE_CONFIGS) as api:
+            await client.describe_authorized(name)
             policies = await _policies(api, name)
         return configs.all_configs(policies), configs.in_effect(policies)
 
@@ -232,8 +233,8 @@ class Topics:
         try:
             name = self._topic(resource.kind, resource.name)
             audit = "" if only_check else f"change the configs of {name.full}: {resource!r:.500}"
-            async with client.administration("policies.set", name, audit) as api:
-                await client.describe(resource.name)
+            async with client.administration("policies.set", name, audit, ALTER_CONFIGS) as api:
+                await client.describe_authorized(name)
                 policies, inherits = (
                     await _policies(api, name),
                     await _inherits_retention(client, name),

@@ -22,6 +22,7 @@ from broker.protocols.kafka.messages.records import (
 )
 from magnetar.errors import InvalidArgument, TransactionAborted
 from magnetar.topic import TopicName
+from tenants.acl_index import DESCRIBE, WRITE
 
 _STATES: Final = {
     (Status.OPEN, False): "Empty",
@@ -44,10 +45,12 @@ class Transactions:
         self._client = client
         self._requests = client.broker.transactions
 
-    async def _coordinator(self, transactional_id: str) -> TransactionalIds:
+    async def _coordinator(
+        self, transactional_id: str, acl_operation: str = ""
+    ) -> TransactionalIds:
         client = self._client
         return await self._requests.transactional_ids(
-            client.principal, client.namespace, transactional_id
+            client.principal, client.namespace, transactional_id, acl_operation
         )
 
     def _code(self, error: Exception, fenced_from_version: int = 2) -> Code:
@@ -97,18 +100,21 @@ class Transactions:
 
     async def _partitions(self, results: Sequence[TopicResult]) -> list[str]:
         """Return the partitions' full names. If any is unknown, set its error and raise Refusal."""
-        topics, names = await self._client.existing(one.name for one in results), []
+        refused, names = await self._client.refused((one.name for one in results), WRITE), []
+        topics = await self._client.existing(x.name for x in results if x.name not in refused)
         for wanted in results:
             topic = topics.get(wanted.name)
             for one in wanted.partitions:
-                if topic is None or one.index not in topic.indexes:
+                if wanted.name in refused:
+                    one.error = Code.TOPIC_AUTHORIZATION_FAILED
+                elif topic is None or one.index not in topic.indexes:
                     one.error = Code.UNKNOWN_TOPIC_OR_PARTITION
                 else:
                     names.append(topic.partition(one.index).full)
         if len(names) < sum(len(one.partitions) for one in results):
             raise Refusal(
                 Code.OPERATION_NOT_ATTEMPTED,
-                "no partition was added, because one of the request does not exist",
+                "no partition was added, because one of the request is unknown or not permitted",
             )
         return names
 
@@ -148,7 +154,7 @@ class Transactions:
 
     async def _described(self, name: str) -> wire.DescribedTransaction:
         try:
-            found = (await self._coordinator(name)).describe(name)
+            found = (await self._coordinator(name, DESCRIBE)).describe(name)
         except FAILURES as error:
             return wire.DescribedTransaction(self._code(error), name)
         if found is None:
@@ -158,18 +164,17 @@ class Transactions:
             if is_visible(one.base):
                 indexes.setdefault(one.base.local, []).append(max(one.partition, 0))
         head = Code.NONE, name, _state(found), found.timeout_ms, found.begun_ms or -1
-        topics = [TopicPartitions(*one) for one in indexes.items()]
+        refused = await self._client.refused(indexes, DESCRIBE)
+        topics = [TopicPartitions(*one) for one in indexes.items() if one[0] not in refused]
         return wire.DescribedTransaction(*head, *found.producer, topics)
 
     async def list_all(
         self, request: wire.ListTransactionsRequest
     ) -> wire.ListTransactionsResponse:
-        """List the namespace's transactional ids. A client without permission gets none."""
+        """List the namespace's transactional ids that the client may describe."""
         client, states, ids = self._client, {*request.states}, {*request.producer_ids}
         try:
             found = await self._requests.list_transactional_ids(client.principal, client.namespace)
-        except NotPermitted:
-            found = []
         except FAILURES as error:
             return wire.ListTransactionsResponse(error=self._code(error))
         if request.min_duration_ms >= 0:

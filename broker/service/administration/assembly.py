@@ -46,6 +46,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.tls import TlsSettings
 from metadata.levels import TIMED_COMPACTION
 from metadata.store import MetadataStore
+from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
@@ -123,6 +124,7 @@ def administration_of(
         tenants,
         NamespaceDeletion(broker, tenants, topics.topics),
         PermissionAdministration(store),
+        AclAdministration(store, broker.parts.site.level),
         AccessAdministration(broker, store, peer),
         PolicyView(store, defaults=defaults),
         ClusterMembers(store),

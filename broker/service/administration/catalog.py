@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 
+from broker.access.control import TopicFilter
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.service.administration.limits import MAX_CONCURRENT_PARTITIONS, PROPERTIES_BYTES
@@ -148,6 +149,7 @@ class AdministeredCatalog:
         page_size: int = 0,
         page: str = "",
         include_internal: bool = False,
+        is_visible: TopicFilter | None = None,
     ) -> TopicPage:
         """Return one page of the namespace's persistent topics.
 
@@ -171,6 +173,7 @@ class AdministeredCatalog:
             pattern,
             page_size,
             page,
+            is_visible,
         )
 
 

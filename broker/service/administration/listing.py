@@ -6,6 +6,9 @@ import fnmatch
 import re
 from collections.abc import Iterable
 
+from broker.access.context import require_principal
+from broker.access.control import AccessControl, TopicFilter
+from broker.access.rules import namespace_resource
 from broker.service.administration.limits import PAGE_ITEMS, PAGE_ITEMS_MAX, PATTERN_CHARACTERS
 from magnetar.admin.topic_values import TopicPage, TopicSummary
 from magnetar.errors import InvalidArgument
@@ -13,7 +16,12 @@ from magnetar.topic import check_name
 
 
 def page_of(
-    topics: Iterable[TopicSummary], namespace: str, pattern: str, page_size: int, page: str
+    topics: Iterable[TopicSummary],
+    namespace: str,
+    pattern: str,
+    page_size: int,
+    page: str,
+    is_visible: TopicFilter | None = None,
 ) -> TopicPage:
     """Return one page of the namespace's topics that match `pattern`, sorted by name.
 
@@ -27,8 +35,17 @@ def page_of(
         return name > page and local != rest and (matches is None or bool(matches.match(local)))
 
     found = sorted((one for one in topics if is_wanted(one.name)), key=lambda one: one.name)
+    if is_visible is not None:
+        found = [one for one in found if is_visible(one.name)]
     shown = tuple(found[: page_size or PAGE_ITEMS])
     return TopicPage(shown, shown[-1].name if len(found) > len(shown) else "")
+
+
+async def topic_filter(access: AccessControl, namespace: str) -> TopicFilter | None:
+    """Return which topics the current principal may see in a list, or None for all."""
+    if not access.on:
+        return None
+    return await access.topic_filter(require_principal(), namespace_resource(namespace))
 
 
 def joined(pages: Iterable[TopicPage], page_size: int) -> TopicPage:

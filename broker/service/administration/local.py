@@ -9,7 +9,7 @@ from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.half_messages import LocalHalfMessages
-from broker.service.administration.listing import page_of
+from broker.service.administration.listing import page_of, topic_filter
 from broker.service.administration.local_inspection import LocalInspection
 from broker.service.administration.local_operations import LocalOperations
 from broker.service.administration.local_schedule import LocalSchedule
@@ -119,6 +119,7 @@ class LocalTopics:
             pattern,
             page_size,
             page,
+            await topic_filter(self._broker.access, namespace),
         )
 
     async def why_space(self, topic: str) -> SpaceReport:

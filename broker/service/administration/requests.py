@@ -35,6 +35,7 @@ from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from magnetar.errors import NotOwner
 from magnetar.runtime.clock import Clock
+from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
@@ -57,6 +58,7 @@ class AdministrationApi:
     tenants: TenantAdministration
     namespace_deletion: NamespaceDeletion
     permissions: PermissionAdministration
+    acls: AclAdministration
     access: AccessAdministration
     policies: PolicyView
     members: ClusterMembers

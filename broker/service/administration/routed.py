@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from broker.service.administration.catalog import AdministeredCatalog
-from broker.service.administration.listing import joined
+from broker.service.administration.listing import joined, topic_filter
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.operation_values import Proposal
 from broker.service.administration.partitioned_operations import PartitionedOperations
@@ -101,7 +101,12 @@ class RoutedTopics:
         `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
         """
         stored = await self._catalog.list(
-            namespace, pattern, page_size=page_size, page=page, include_internal=include_internal
+            namespace,
+            pattern,
+            page_size=page_size,
+            page=page,
+            include_internal=include_internal,
+            is_visible=await topic_filter(self._routing.access, namespace),
         )
         in_memory, silent = await self._routing.at_every_broker(
             lambda broker, _: broker.topics.list(

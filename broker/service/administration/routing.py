@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
+from broker.access.control import AccessControl
 from broker.api.requests import SYSTEM, NotServing
 from broker.service.administration.inspection import Inspection
 from broker.service.administration.interface import (
@@ -280,6 +281,10 @@ class Routing:
             reported = next((one for one in results if isinstance(one, SubscriptionNotFound)), None)
             raise reported or SubscriptionNotFound(f"{topic} has no such subscription")
         return _all_done(there)
+
+    @property
+    def access(self) -> AccessControl:
+        return self._broker.access
 
     async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], Silent]:
         """Run `work` at every broker. It gets the broker's id instead of a topic name.

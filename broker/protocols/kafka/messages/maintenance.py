@@ -1,4 +1,4 @@
-"""The messages about replicas and ACLs that Kafka's tools send."""
+"""The messages about replicas that Kafka's tools send."""
 
 from __future__ import annotations
 
@@ -68,38 +68,3 @@ class ListPartitionReassignmentsResponse:
     error: Int16 = 0
     message: str | None = None
     topics: Sequence[ReassignedTopic] = ()
-
-
-@dataclass(slots=True)
-class DescribeAclsRequest:
-    kind: Int8 = 0
-    name: str | None = None
-    pattern_kind: Int8 = 0
-    principal: str | None = None
-    host: str | None = None
-    operation: Int8 = 0
-    permission: Int8 = 0
-
-
-@dataclass(slots=True)
-class Acl:
-    principal: str = ""
-    host: str = ""
-    operation: Int8 = 0
-    permission: Int8 = 0
-
-
-@dataclass(slots=True)
-class ResourceAcls:
-    kind: Int8 = 0
-    name: str = ""
-    pattern_kind: Int8 = 0
-    acls: Sequence[Acl] = ()
-
-
-@dataclass(slots=True)
-class DescribeAclsResponse:
-    throttle_ms: Int32 = 0
-    error: Int16 = 0
-    message: str | None = None
-    resources: Sequence[ResourceAcls] = ()

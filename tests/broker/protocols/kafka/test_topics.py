@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.messages import cluster, maintenance, topics
+from broker.protocols.kafka.messages import acls, cluster, maintenance, topics
 from broker.settings import KafkaLimits
 from metadata.levels import LEVEL
 from tests.broker.peers.sites import eventually
@@ -253,7 +253,7 @@ async def test_a_malformed_frame_closes_only_its_connection(node, raw, sent):
     assert not (await raw.metadata("t")).error
 
 
-async def test_no_partition_needs_an_election_and_there_are_no_acls(raw):
+async def test_no_partition_needs_an_election_and_acls_need_access_control(raw):
     wanted = [maintenance.TopicPartitions("t", [0, 1]), maintenance.TopicPartitions("other", [0])]
 
     elected = await raw.call(maintenance.ElectLeadersRequest(topics=wanted))
@@ -263,7 +263,7 @@ async def test_no_partition_needs_an_election_and_there_are_no_acls(raw):
         *[Code.UNKNOWN_TOPIC_OR_PARTITION] * 2,
     ]
     assert not (await raw.call(maintenance.ListPartitionReassignmentsRequest())).topics
-    assert (await raw.call(maintenance.DescribeAclsRequest())).error == Code.SECURITY_DISABLED
+    assert (await raw.call(acls.DescribeAclsRequest())).error == Code.SECURITY_DISABLED
 
 
 async def test_connections_are_limited_and_idle_ones_are_closed(made):
