@@ -59,6 +59,11 @@ class TopicFeature:
         return False
 
     @property
+    def consumers(self) -> int:
+        """The number of its clients that consume without a subscription of the topic."""
+        return 0
+
+    @property
     def prevents_moving(self) -> bool:
         """Whether moving the topic to balance the load would harm its clients."""
         return False

@@ -397,7 +397,8 @@ class Topic:
     def check_consumer_limit(self) -> None:
         """Raise ConsumerBusy if the topic has as many consumers as its policy allows."""
         limit = self.policies.max_consumers_per_topic
-        if 0 < limit <= sum(len(one.consumers) for one in self._served):
+        of_features = sum(one.consumers for one in self.features)
+        if 0 < limit <= of_features + sum(len(one.consumers) for one in self._served):
             raise ConsumerBusy(
                 f"consumer limit of {self._name} reached ({limit:,}; policy"
                 " max_consumers_per_topic); close a consumer or reader, or raise the limit"

@@ -43,6 +43,8 @@ class Request(_message.Message):
     DESTROY_FIELD_NUMBER: _builtins.int
     LEAVE_FIELD_NUMBER: _builtins.int
     MQTT_EVENTS_FIELD_NUMBER: _builtins.int
+    PUBLISHER_LEFT_FIELD_NUMBER: _builtins.int
+    PUBLISHER_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """If it is not 0, a response with this id follows."""
     applied: _builtins.int
@@ -55,6 +57,10 @@ class Request(_message.Message):
     """Like `cancel`, but the outcomes of all its messages follow at once."""
     mqtt_events: _builtins.bytes
     """A magnetar.mqtt.Events."""
+    publisher_left: _builtins.str
+    """Only for an owner that has set `counts_publishers`."""
+    publisher: _builtins.str
+    """For `append`, the connection of all its messages, if it is not counted yet."""
     @_builtins.property
     def open(self) -> Global___Open:
         """The first request."""
@@ -106,12 +112,14 @@ class Request(_message.Message):
         destroy: Global___Empty | None = ...,
         leave: _builtins.int = ...,
         mqtt_events: _builtins.bytes = ...,
+        publisher_left: _builtins.str = ...,
+        publisher: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "applied", b"applied", "attach", b"attach", "cancel", b"cancel", "count", b"count", "credit", b"credit", "destroy", b"destroy", "get", b"get", "kind", b"kind", "leave", b"leave", "mqtt_events", b"mqtt_events", "open", b"open", "ping", b"ping", "purge", b"purge", "release", b"release", "renew", b"renew", "settle", b"settle", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "applied", b"applied", "attach", b"attach", "cancel", b"cancel", "count", b"count", "credit", b"credit", "destroy", b"destroy", "get", b"get", "kind", b"kind", "leave", b"leave", "mqtt_events", b"mqtt_events", "open", b"open", "ping", b"ping", "publisher_left", b"publisher_left", "purge", b"purge", "release", b"release", "renew", b"renew", "settle", b"settle", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "applied", b"applied", "attach", b"attach", "cancel", b"cancel", "count", b"count", "credit", b"credit", "destroy", b"destroy", "get", b"get", "id", b"id", "kind", b"kind", "leave", b"leave", "mqtt_events", b"mqtt_events", "open", b"open", "ping", b"ping", "purge", b"purge", "release", b"release", "renew", b"renew", "settle", b"settle", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["append", b"append", "applied", b"applied", "attach", b"attach", "cancel", b"cancel", "count", b"count", "credit", b"credit", "destroy", b"destroy", "get", b"get", "id", b"id", "kind", b"kind", "leave", b"leave", "mqtt_events", b"mqtt_events", "open", b"open", "ping", b"ping", "publisher", b"publisher", "publisher_left", b"publisher_left", "purge", b"purge", "release", b"release", "renew", b"renew", "settle", b"settle", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["open", "ping", "renew", "applied", "release", "update", "append", "attach", "credit", "cancel", "settle", "get", "count", "purge", "destroy", "leave", "mqtt_events"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["open", "ping", "renew", "applied", "release", "update", "append", "attach", "credit", "cancel", "settle", "get", "count", "purge", "destroy", "leave", "mqtt_events", "publisher_left"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -396,6 +404,7 @@ class Response(_message.Message):
     DELIVERIES_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_PROBLEM_FIELD_NUMBER: _builtins.int
     MQTT_EVENTS_FIELD_NUMBER: _builtins.int
+    COUNTS_PUBLISHERS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     error: _builtins.bytes
     """A magnetar.wire.Error. Without an id, it ends the stream."""
@@ -409,6 +418,8 @@ class Response(_message.Message):
     dead_letter_problem: _builtins.str
     """For `count`."""
     mqtt_events: _builtins.bytes
+    counts_publishers: _builtins.bool
+    """For `open` and `append`: the topic limits its producers."""
     @_builtins.property
     def changes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Before the response to `open`, they are a snapshot."""
@@ -429,10 +440,11 @@ class Response(_message.Message):
         deliveries: _abc.Iterable[Global___Delivery] | None = ...,
         dead_letter_problem: _builtins.str = ...,
         mqtt_events: _builtins.bytes = ...,
+        counts_publishers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "consumer", b"consumer", "consumers", b"consumers", "dead_letter_problem", b"dead_letter_problem", "deliveries", b"deliveries", "error", b"error", "id", b"id", "max_batch_bytes", b"max_batch_bytes", "messages", b"messages", "mqtt_events", b"mqtt_events", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "consumer", b"consumer", "consumers", b"consumers", "counts_publishers", b"counts_publishers", "dead_letter_problem", b"dead_letter_problem", "deliveries", b"deliveries", "error", b"error", "id", b"id", "max_batch_bytes", b"max_batch_bytes", "messages", b"messages", "mqtt_events", b"mqtt_events", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

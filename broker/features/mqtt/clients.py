@@ -154,7 +154,7 @@ class Clients:
         connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
         self._delivery.attach(connection, store.sessions[opened.session])
 
-    def _refusal(self, wanted: Connect) -> Refusal | None:
+    def _refusal(self, wanted: Connect) -> MagnetarError | None:
         if (session := self._store.by_client.get(wanted.client_id)) is None:
             if len(self._store.sessions) < self._limits.max_sessions:
                 return None
@@ -176,6 +176,8 @@ class Clients:
                     f"the session subscribes to {quoted(one)}, which its role may not read; grant"
                     " that, or connect with a clean start",
                 )
+        if is_resumed and session.subscriptions:
+            return self._delivery.consumer_refusal(session)
         return None
 
     def _disconnect(self, session: MqttSession, event: Event) -> None:
@@ -190,6 +192,7 @@ class Clients:
         self._check_deadlines(session)
 
     def _set_offline(self, session: MqttSession, opened: Opened) -> None:
+        self._intake.remove_producer(self._delivery.online[session])
         self._delivery.detach(session)
         self._journal.change(opened._replace(offline_ms=self._clock.wall_ms()))
 
@@ -245,7 +248,10 @@ class Clients:
                 respond(None)
                 return
             message.packet_id = event.packet_id
-        if message.retain and (refusal := self._retain_refusal(message)) is not None:
+        refusal = self._intake.add_producer(connection)
+        if refusal is None and message.retain:
+            refusal = self._retain_refusal(message)
+        if refusal is not None:
             self._counters.refused_messages += 1
             respond(refusal)
         else:

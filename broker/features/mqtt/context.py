@@ -12,6 +12,7 @@ from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.publishing import Publishing
+from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -22,6 +23,7 @@ class MqttHost(Protocol):
     """The members of `Topic` that this package uses."""
 
     closing: bool
+    dispatch_rate: RateQueue
     log: TopicLog
     policies: TopicPolicies
     publishing: Publishing
@@ -34,6 +36,8 @@ class MqttHost(Protocol):
     def write_state(self) -> Callable[[StateRecord, OnDone], None]: ...
 
     def open_fetcher(self) -> Fetcher: ...
+
+    def check_consumer_limit(self) -> None: ...
 
     def fail(self, error: MagnetarError) -> None: ...
 

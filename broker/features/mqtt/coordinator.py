@@ -35,7 +35,7 @@ class MqttCoordinator:
         self._store = store
         self._clock = context.clock
         self._journal = journal = Journal(host, store)
-        self._delivery = delivery = Delivery(store, context, journal)
+        self._delivery = delivery = Delivery(host, store, context, journal, self.commit)
         self._routing = Routing(host, store, context, journal, delivery)
         self.intake = Intake(host, context, self._report)
         self.clients = Clients(store, context, journal, delivery, self.intake, self.commit)
@@ -57,6 +57,11 @@ class MqttCoordinator:
         return len(self._delivery.online)
 
     @property
+    def consumers(self) -> int:
+        """The number of connected clients that have a subscription."""
+        return len(self._delivery.consumers)
+
+    @property
     def in_use(self) -> bool:
         """Whether links, pending messages or wills keep the topic loaded."""
         return bool(self.links or self.intake.pending_bytes) or self.clients.has_wills
@@ -64,6 +69,12 @@ class MqttCoordinator:
     def wake(self) -> None:
         """Start routing, because the log has new messages."""
         self._has_messages.set()
+
+    def follow_policies(self) -> None:
+        """Apply the topic's new dispatch rates."""
+        if not self.is_closed:
+            self._delivery.follow_policies()
+            self.commit()
 
     def read_again(self) -> None:
         """Drop the cached messages, because compaction may have erased some."""
@@ -85,6 +96,7 @@ class MqttCoordinator:
         for link in [*self.links]:
             link.end(error)
         self.clients.close()
+        self._delivery.close()
 
     async def accept(self, link: LinkSession) -> BrokerLink:
         """Return a link's handler, once the messages of the previous owner are routed (T1).

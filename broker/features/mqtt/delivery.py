@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
+from collections.abc import Callable
+from functools import partial
 from itertools import chain, islice
 from typing import Final
 
-from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
+from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import ConsumerBusy
 from magnetar.mqtt_filters import SHARE_PREFIX
 
 WINDOW_BYTES: Final = 256 << 10
@@ -29,14 +33,29 @@ class _NotCached(Exception):
 
 
 class Delivery:
-    """Sends queued messages to connected clients. After a change, call `flush` and then commit."""
+    """Sends queued messages to connected clients. After a change, call `flush` and then commit.
 
-    def __init__(self, store: MqttStore, context: MqttContext, journal: Journal) -> None:
+    It calls `commit` when a dispatch rate allows more messages.
+    """
+
+    def __init__(
+        self,
+        host: MqttHost,
+        store: MqttStore,
+        context: MqttContext,
+        journal: Journal,
+        commit: Callable[[], None],
+    ) -> None:
+        self._host = host
+        self._commit = commit
         self._store = store
         self._clock = context.clock
         self._counters = context.counters
         self._journal = journal
         self.online: dict[MqttSession, RemoteConnection] = {}
+        self.consumers: dict[MqttSession, None] = {}
+        """The online sessions that have a subscription."""
+        self._throttles: dict[MqttSession, DispatchThrottle] = {}
         self._changed: dict[MqttSession, None] = {}
         self._cache: OrderedDict[int, tuple[Stored | None, int]] = OrderedDict()
         self._cached_bytes = 0
@@ -55,11 +74,49 @@ class Delivery:
         """Give a session a connection, which is first sent the messages that were in flight."""
         connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
         self.online[session] = connection
+        host, turn = self._host, partial(self._resume, session)
+        self._throttles[session] = DispatchThrottle(
+            host.dispatch_rate, host.policies, self._clock, turn
+        )
+        self.count_consumer(session)
         self.wake(session)
 
     def detach(self, session: MqttSession) -> None:
         """Remove a session's connection. Its messages in flight are kept."""
         self.online.pop(session).session = None
+        self._throttles.pop(session).close()
+        self.consumers.pop(session, None)
+
+    def consumer_refusal(self, session: MqttSession) -> ConsumerBusy | None:
+        """Return an error if the session would exceed `max_consumers_per_topic`, or else None."""
+        try:
+            if session not in self.consumers:
+                self._host.check_consumer_limit()
+        except ConsumerBusy as error:
+            return error
+        return None
+
+    def count_consumer(self, session: MqttSession) -> None:
+        """Update `consumers` after a change of an online session's subscriptions."""
+        if session.subscriptions:
+            self.consumers[session] = None
+        else:
+            self.consumers.pop(session, None)
+
+    def follow_policies(self) -> None:
+        """Apply the topic's new dispatch rates."""
+        for session, throttle in self._throttles.items():
+            throttle.follow(self._host.policies)
+            self.wake(session)
+
+    def close(self) -> None:
+        """Stop waiting for the dispatch rates."""
+        for throttle in self._throttles.values():
+            throttle.close()
+
+    def _resume(self, session: MqttSession) -> None:
+        self.wake(session)
+        self._commit()
 
     def wake(self, session: MqttSession) -> None:
         """Make the next `flush` try to send to this session."""
@@ -132,12 +189,15 @@ class Delivery:
 
     def _drain(self, connection: RemoteConnection, session: MqttSession) -> bool:
         """Send what the connection can take. Return whether it could take more."""
+        throttle = self._throttles[session]
         try:
             while connection.unread_bytes < WINDOW_BYTES:
                 has_room = (
                     len(session.in_flight) - len(connection.resend) < connection.max_in_flight
                 )
                 if connection.resend and has_room:
+                    if throttle.queues and not throttle.admits():
+                        break
                     self._resend(connection, session, next(iter(connection.resend)))
                 elif connection.resend:
                     break
@@ -146,6 +206,8 @@ class Delivery:
                         self._needs_log(session)
                     return has_room
                 elif has_room or not session.queue[0].qos:
+                    if throttle.queues and not throttle.admits():
+                        break
                     self._send_next(connection, session)
                 else:
                     break
@@ -165,24 +227,31 @@ class Delivery:
                 packet_id = packet_id % MAX_PACKET_ID + 1
         self._journal.change(Sent(session.id, packet_id), session.keeps(queued))
         if stored is not None:
-            self._publish(connection, queued, stored, packet_id)
+            self._publish(connection, session, queued, stored, packet_id)
 
     def _resend(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> None:
         queued = session.in_flight[packet_id]
         stored = queued and self._content(queued)
         del connection.resend[packet_id]
         if queued and stored:
-            self._publish(connection, queued, stored, packet_id).is_duplicate = True
+            self._publish(connection, session, queued, stored, packet_id).is_duplicate = True
         elif queued and queued.qos == 1:
             self._journal.change(Acknowledged(session.id, packet_id), session.keeps(queued))
         else:  # also without a message, because the client may hold the packet id
             self._release(connection, session, packet_id)
 
     def _publish(
-        self, connection: RemoteConnection, queued: Queued, stored: Stored, packet_id: int
+        self,
+        connection: RemoteConnection,
+        session: MqttSession,
+        queued: Queued,
+        stored: Stored,
+        packet_id: int,
     ) -> Event:
         size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
+        if (throttle := self._throttles[session]).queues:
+            throttle.spend(1, size_bytes - OVERHEAD_BYTES)
         event = self._journal.send(
             connection,
             kind=Event.PUBLISH,

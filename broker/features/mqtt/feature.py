@@ -47,6 +47,10 @@ class Mqtt(TopicFeature):
     def connections(self) -> int:
         return 0 if self.coordinator is None else self.coordinator.connections
 
+    @property
+    def consumers(self) -> int:
+        return 0 if self.coordinator is None else self.coordinator.consumers
+
     def stats(self) -> MqttStats:
         problem = "" if self.coordinator is None else self.coordinator.problem
         return mqtt_stats(self.store, self._topic.log.gaps, self.connections, problem)
@@ -100,6 +104,10 @@ class Mqtt(TopicFeature):
     def wake(self) -> None:
         if self.coordinator is not None:
             self.coordinator.wake()
+
+    def policies_changed(self) -> None:
+        if self.coordinator is not None:
+            self.coordinator.follow_policies()
 
     def messages_erased(self) -> None:
         if self.coordinator is not None:

@@ -58,6 +58,14 @@ class Intake:
         self.pending_bytes += waiting.size_bytes
         self._added.wake()
 
+    def add_producer(self, connection: object) -> MagnetarError | None:
+        """Count a connection as a producer of the topic, or return why it cannot be one."""
+        return self._host.publishing.add_client(connection)
+
+    def remove_producer(self, connection: object) -> None:
+        """Stop counting a connection that has ended."""
+        self._host.publishing.clients.discard(connection)
+
     async def until_room(self) -> None:
         """Wait until the pending messages are below `MAX_PENDING_BYTES`."""
         while self.pending_bytes >= MAX_PENDING_BYTES:

@@ -9,10 +9,12 @@ from broker.api.requests import CredentialsEnded
 from magnetar.errors import (
     BacklogQuotaExceeded,
     ConnectionFailed,
+    ConsumerBusy,
     InvalidFrame,
     MagnetarError,
     MessageTooLarge,
     NotOwner,
+    ProducerBusy,
     Unauthorized,
 )
 
@@ -51,7 +53,7 @@ def reason_of(error: MagnetarError) -> Reason:
             return Reason.MAXIMUM_CONNECT_TIME
         case Unauthorized():
             return Reason.NOT_AUTHORIZED
-        case BacklogQuotaExceeded() | MessageTooLarge():
+        case BacklogQuotaExceeded() | MessageTooLarge() | ProducerBusy() | ConsumerBusy():
             return Reason.QUOTA_EXCEEDED
         case InvalidFrame():
             return Reason.MALFORMED_PACKET

@@ -84,7 +84,7 @@ class Routing:
             return [], max(start, ordinal)
         if entries:
             size_bytes = sum(len(one.entry.body) for one in entries)
-            self._fetcher.served(ordinal, entries[-1], size_bytes)
+            self._fetcher.served(ordinal, entries[-1], size_bytes, uses_rate=False)
         return entries, self._fetcher.after_gap(
             entries[-1].entry.end_ordinal if entries else ordinal
         )

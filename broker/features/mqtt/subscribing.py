@@ -43,6 +43,7 @@ class Subscribing:
         for one in request.filters:
             reason = one.reason or (self._add if is_adding else self._remove)(session, one)
             response.filters.add(reason=reason)
+            self._delivery.count_consumer(session)
         self._delivery.wake(session)
 
     def _add(self, session: MqttSession, wanted: Filter) -> int:
@@ -61,6 +62,7 @@ class Subscribing:
         if (
             (known is None and len(session.subscriptions) >= limits.max_subscriptions)
             or (is_new_group and len(store.sessions) >= limits.max_sessions)
+            or self._delivery.consumer_refusal(session) is not None
             or (retained and store.queued_messages > 2 * limits.queued_per_topic)
         ):
             return Reason.QUOTA_EXCEEDED

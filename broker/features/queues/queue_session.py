@@ -58,6 +58,7 @@ class QueueSession:
         self._destroy = destroy
         self._producer: OwnProducer | None = None
         self._stored_through = -1
+        self._publishers: set[str] = set()
         self._consumers: dict[int, LinkedConsumer] = {}
         self._cancelled: dict[int, None] = {}
         self._sent_bytes: dict[int, int] = {}
@@ -71,6 +72,8 @@ class QueueSession:
         self._queue.sessions.pop(self._session, None)
         if self._producer is not None:
             self._producer.session.close(permanently=True)
+        for publisher in [*self._publishers]:
+            self._remove_publisher(publisher)
         for number in [*self._consumers]:
             self._close_consumer(number)
 
@@ -78,9 +81,15 @@ class QueueSession:
         """Handle a request. Raises NotSupported for a kind that this release does not know."""
         match request.WhichOneof("kind"):
             case "open":
-                return pb.Response(max_batch_bytes=self._queue.host.policies.max_message_size_bytes)
+                return pb.Response(
+                    max_batch_bytes=self._queue.host.policies.max_message_size_bytes,
+                    counts_publishers=self._counts_publishers,
+                )
             case "append":
-                return self._append(request.append)
+                return self._append_for(request.publisher, request.append)
+            case "publisher_left":
+                self._remove_publisher(request.publisher_left)
+                return None
             case "attach":
                 await self._attach(request.attach)
                 return pb.Response()
@@ -107,6 +116,27 @@ class QueueSession:
         raise NotSupported("the queue's owner runs an older release; upgrade it")
 
     # --- publishing
+
+    @property
+    def _counts_publishers(self) -> bool:
+        return self._queue.host.policies.max_producers_per_topic > 0
+
+    async def _append_for(self, publisher: str, batch: bytes) -> pb.Response:
+        """Count a new publisher, and store its batch. Raises ProducerBusy."""
+        if publisher:
+            if self._producer is None:
+                await self._open_producer()
+            if (refusal := self._queue.host.publishing.add_client((self, publisher))) is None:
+                self._publishers.add(publisher)
+            elif EntryView(batch, verify=False).header.first_sequence_id > self._stored_through:
+                raise refusal  # but not for a batch that an earlier owner has stored (Q5)
+        response = await self._append(batch)
+        response.counts_publishers = self._counts_publishers
+        return response
+
+    def _remove_publisher(self, publisher: str) -> None:
+        self._publishers.discard(publisher)
+        self._queue.host.publishing.clients.discard((self, publisher))
 
     async def _append(self, batch: bytes) -> pb.Response:
         """Store the messages that fit, except those that an earlier attempt has stored (Q5)."""

@@ -19,7 +19,7 @@ from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
 from broker.features.context import RequestContext
-from broker.features.queues.exchanges.appender import QueueDeleted
+from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
@@ -392,9 +392,16 @@ class ExchangeRequests:
         self.router.counters.unroutable += not queues
         return queues
 
-    def store(self, namespace: str, queues: list[Queue], message: Message, on_done: OnDone) -> None:
+    def store(
+        self,
+        namespace: str,
+        queues: list[Queue],
+        message: Message,
+        on_done: OnDone,
+        publisher: Publisher | None = None,
+    ) -> None:
         """Call `on_done` when all queues have the message on disk, or one has refused it."""
-        self.router.publish(namespace, queues, message, on_done)
+        self.router.publish(namespace, queues, message, on_done, publisher)
 
     async def publish(self, principal: Principal, namespace: str, message: Message) -> list[Queue]:
         """Publish one message, and return the queues that have stored it."""

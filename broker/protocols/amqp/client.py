@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from broker.features.queues.exchanges.appender import Publisher
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import Table
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
@@ -41,6 +42,7 @@ class Client:
         )
         self.principal = self.credentials.principal
         self.connection_id = f"{broker.random.getrandbits(96):x}"
+        self.publisher = Publisher(self.connection_id)
         self.user = self.namespace = ""
         self.client_properties: Table = {}
         self.max_frame_bytes = MIN_FRAME_BYTES

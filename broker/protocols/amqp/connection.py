@@ -122,6 +122,7 @@ class AmqpConnection(asyncio.Protocol):
         client = self._client
         while self._channels:
             self._channels.popitem()[1].close()
+        client.publisher.close()
         names, client.exclusive_queues = client.exclusive_queues, {}
         release = partial(client.requests.release, client.namespace, client.connection_id)
         return [future_of(partial(release, name)) for name in names]

@@ -170,7 +170,7 @@ class Publishing:
         if queues:
             client.pending_bytes += (size_bytes := message.size_bytes)
             on_done = partial(self._stored, number, size_bytes)
-            client.requests.store(client.namespace, queues, message, on_done)
+            client.requests.store(client.namespace, queues, message, on_done, client.publisher)
             return
         if is_mandatory and not self._is_closed:
             fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key

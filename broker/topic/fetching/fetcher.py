@@ -200,14 +200,19 @@ class Fetcher:
         if len(self._positions) > MAX_POSITIONS:
             del self._positions[next(iter(self._positions))]
 
-    def served(self, first_offset: int, last: Fetched, size_bytes: int) -> None:
-        """Count the entries that a client gets, and prepare for its next fetch."""
+    def served(
+        self, first_offset: int, last: Fetched, size_bytes: int, *, uses_rate: bool = True
+    ) -> None:
+        """Count the entries that a client gets, and prepare for its next fetch.
+
+        Without `uses_rate`, the caller applies the dispatch rate when it delivers the messages.
+        """
         self._remember(last.entry.end_ordinal, last.entry.position)
         messages = self._log.messages_between(first_offset, last.entry.end_ordinal)
         rate = self._host.dispatch_rate.rate
         self.traffic.count(messages, size_bytes)
         self._host.meters.outgoing.count(messages, size_bytes)
-        if rate.limit:
+        if uses_rate and rate.limit:
             rate.take(messages, size_bytes, self._clock.monotonic_s())
 
     async def find_time(self, time_ms: int, committed: bool = False) -> tuple[int, int] | None:

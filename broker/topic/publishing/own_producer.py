@@ -53,14 +53,19 @@ class OwnProducer:
     async def open(
         cls, publishing: Publishing, name: str, on_ended: OnEnded = lambda _error: None
     ) -> OwnProducer:
-        """Open a shared producer. `on_ended` is called if the topic closes it."""
+        """Open a shared producer. `on_ended` is called if the topic closes it.
+
+        The caller counts the clients that use it, with `Publishing.add_client`.
+        """
 
         def ended(error: MagnetarError) -> None:
             on_ended(error)
             producer._finish(error)
 
         producer = cls()
-        producer.session = await publishing.open_producer(name, 0, producer._stored, ended, _ACCESS)
+        producer.session = await publishing.open_producer(
+            name, 0, producer._stored, ended, _ACCESS, is_counted=False
+        )
         producer.session.host = name
         return producer
 

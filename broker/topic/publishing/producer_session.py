@@ -91,6 +91,7 @@ class ProducerSession:
         "grant",
         "held",
         "host",
+        "is_counted",
         "is_strict",
         "keeps_partition",
         "last_sequence_id",
@@ -156,6 +157,8 @@ class ProducerSession:
         reason, the session is congested while it has `held` batches.
         """
         self.host = self.protocol = ""
+        self.is_counted = True
+        """Whether `max_producers_per_topic` counts it, rather than the clients that share it."""
         self.schema_version: int | None = None
         """The number of the schema with which the producer was opened."""
         self.topic_created_ms = 0

@@ -155,6 +155,8 @@ class Publishing:
         self._clock = clock
         self._counters = counters
         self.producers: dict[str, ProducerSession] = {}
+        self.clients: set[object] = set()
+        """The clients that publish through a producer of a broker, such as MQTT's."""
         self.layout = NEVER_RESIZED
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
@@ -227,6 +229,8 @@ class Publishing:
         reply: OnReceipts,
         ended: OnEnded,
         access: Access = SHARED_ACCESS,
+        *,
+        is_counted: bool = True,
     ) -> ProducerSession:
         """Open a producer.
 
@@ -240,6 +244,7 @@ class Publishing:
             reply: Receives the receipts.
             ended: Called if the broker ends the session.
             access: The requested access mode.
+            is_counted: Whether `max_producers_per_topic` applies to it.
 
         Raises:
             ProducerFenced: A newer producer has taken the name or the exclusive access.
@@ -280,7 +285,8 @@ class Publishing:
                 self._host.refuse_if_closing()
                 if begins:
                     self._host.publish_gate.check_open()
-                self._check_producer_limit(name)
+                if is_counted and name not in self.producers and (busy := self._limit_refusal()):
+                    raise busy
                 self._check_name(name, access)
                 known = self._state.sources.get(name)
                 # A producer receives its epoch only once the epoch is durable.
@@ -299,6 +305,7 @@ class Publishing:
                     self._host.policies.max_message_size_bytes,
                 )
                 session.topic_created_ms = created_ms
+                session.is_counted = is_counted
                 session.keeps_partition = access.keeps_partition
                 session.set_layout(access.layout)
             except BaseException:
@@ -354,13 +361,22 @@ class Publishing:
     def quota_refusal(self) -> MagnetarError | None:
         return self._host.publish_gate.quota_refusal()
 
-    def _check_producer_limit(self, name: str) -> None:
+    def add_client(self, client: object) -> ProducerBusy | None:
+        """Add one of `clients`, or return an error if that exceeds `max_producers_per_topic`."""
+        if client not in self.clients:
+            if (refusal := self._limit_refusal()) is not None:
+                return refusal
+            self.clients.add(client)
+        return None
+
+    def _limit_refusal(self) -> ProducerBusy | None:
         limit = self._host.policies.max_producers_per_topic
-        if 0 < limit <= len(self.producers) and name not in self.producers:
-            raise ProducerBusy(
+        if 0 < limit <= len(self.clients) + sum(one.is_counted for one in self.producers.values()):
+            return ProducerBusy(
                 f"producer limit of {self.name} reached ({limit:,}; policy"
                 " max_producers_per_topic); close a producer or raise the limit"
             )
+        return None
 
     async def _take_name(
         self, session: ProducerSession, *, new_epoch: bool, permanently: bool

@@ -14,7 +14,7 @@ from broker.features.queues.routing.values import Queue
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import take_batch
 from magnetar.abridge import quoted
-from magnetar.errors import BacklogQuotaExceeded, MagnetarError
+from magnetar.errors import BacklogQuotaExceeded, MagnetarError, ProducerBusy
 
 MAX_BATCH_BYTES: Final = 128 << 10
 
@@ -27,11 +27,27 @@ class QueueDeleted(MagnetarError):
     """A queue was deleted with all its messages, including this one."""
 
 
+class Publisher:
+    """A client's connection, which counts as a producer of each queue that it has published to."""
+
+    def __init__(self, connection_id: str) -> None:
+        self.id = connection_id
+        self.is_closed = False
+        self.counted_by: dict[Appender, None] = {}
+
+    def close(self) -> None:
+        """Stop counting as a producer."""
+        self.is_closed = True
+        for appender in [*self.counted_by]:
+            appender.remove(self)
+
+
 class _Waiting(NamedTuple):
     message: Message
     size_bytes: int
     deliver_at_ms: int
     on_done: OnDone
+    publisher: Publisher | None
 
 
 class Appender:
@@ -48,22 +64,37 @@ class Appender:
         self._waiting: deque[_Waiting] = deque()
         self._next_sequence_id = 0
         self._topic_max_bytes = 0
-        self._is_busy = False
+        self._is_busy = self._counts_publishers = False
+        self._counted: set[Publisher] = set()
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, message: Message, size_bytes: int, on_done: OnDone) -> None:
+    def add(
+        self, message: Message, size_bytes: int, on_done: OnDone, publisher: Publisher | None
+    ) -> None:
         """Queue a message. `on_done` is called once the owner has stored or refused it."""
         due_ms = self._clock.wall_ms() + message.delay_ms if self._queue.holds_delayed else 0
-        self._waiting.append(_Waiting(message, size_bytes, due_ms, on_done))
+        self._waiting.append(_Waiting(message, size_bytes, due_ms, on_done, publisher))
         if not self._is_busy:
             self._is_busy = True
             asyncio.get_running_loop().call_soon(self._send)
 
-    def opened(self, max_batch_bytes: int) -> None:
-        """Start sending, because an owner with this max batch size has accepted the link."""
-        self._topic_max_bytes = max_batch_bytes
+    def remove(self, publisher: Publisher) -> None:
+        """Tell the owner that a publisher no longer counts."""
+        self._counted.discard(publisher)
+        publisher.counted_by.pop(self, None)
+        self._link.send(Request(publisher_left=publisher.id))
+
+    def _forget_publishers(self) -> None:
+        while self._counted:
+            del self._counted.pop().counted_by[self]
+
+    def opened(self, response: Response) -> None:
+        """Start sending, because an owner has accepted the link."""
+        self._topic_max_bytes = response.max_batch_bytes
+        self._counts_publishers = response.counts_publishers
+        self._forget_publishers()
         if not self._is_busy:
             self._send()
 
@@ -72,6 +103,7 @@ class Appender:
         if not self._is_busy:
             return
         taken = take_batch(self._waiting, MAX_BATCH_BYTES, self._topic_max_bytes)
+        new = self._separate_new_publisher(taken) if self._counts_publishers else None
         try:
             batch = encode_messages(
                 [one.message for one in taken],
@@ -85,7 +117,36 @@ class Appender:
             self._finish(taken, error)
         else:
             self._next_sequence_id += len(taken)
-            self._link.request(Request(append=batch), partial(self._finish, taken))
+            request = Request(append=batch, publisher=new.id if new else "")
+            self._link.request(request, partial(self._responded, taken, new))
+
+    def _separate_new_publisher(self, taken: list[_Waiting]) -> Publisher | None:
+        """Shorten a batch, so that the refusal of a new publisher concerns no other's messages.
+
+        Return the publisher of the batch, if the owner does not count it yet.
+        """
+
+        def new_of(one: _Waiting) -> Publisher | None:
+            return None if one.publisher in self._counted else one.publisher
+
+        new = new_of(taken[0])
+        end = next((at for at, one in enumerate(taken) if new_of(one) is not new), len(taken))
+        self._waiting.extendleft(reversed(taken[end:]))
+        del taken[end:]
+        return new
+
+    def _responded(
+        self, taken: list[_Waiting], new: Publisher | None, response: Response | MagnetarError
+    ) -> None:
+        if isinstance(response, Response):
+            self._counts_publishers = response.counts_publishers
+        if new is not None and self._counts_publishers and not isinstance(response, ProducerBusy):
+            if new.is_closed:
+                self.remove(new)
+            else:
+                self._counted.add(new)
+                new.counted_by[self] = None
+        self._finish(taken, response)
 
     def _finish(self, taken: list[_Waiting], response: Response | MagnetarError) -> None:
         stored, error = (
@@ -99,5 +160,6 @@ class Appender:
 
     def fail(self, error: MagnetarError) -> None:
         """Fail the messages that have not been sent."""
+        self._forget_publishers()
         while self._waiting:
             self._waiting.popleft().on_done(error)

@@ -65,7 +65,7 @@ class QueueLink(Link):
         return self._open
 
     def opened(self, response: Response) -> None:
-        self.appender.opened(response.max_batch_bytes)
+        self.appender.opened(response)
         self.receiver.opened()
 
     def received(self, response: Response) -> None:

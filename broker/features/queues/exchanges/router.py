@@ -10,7 +10,7 @@ from functools import partial
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
 from broker.features.queues.context import RoutingCounters
-from broker.features.queues.exchanges.appender import QueueDeleted
+from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
 from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
@@ -101,7 +101,12 @@ class Router:
             await self._has_room.wait()
 
     def publish(
-        self, namespace: str, queues: Sequence[Queue], message: Message, on_done: OnDone
+        self,
+        namespace: str,
+        queues: Sequence[Queue],
+        message: Message,
+        on_done: OnDone,
+        publisher: Publisher | None = None,
     ) -> None:
         """Send a message to one or more queues. Once all have responded, call `on_done`.
 
@@ -131,7 +136,9 @@ class Router:
                 stored(name, AlreadyClosed("the broker is stopping; use another one"))
             else:
                 copy = message if queue.holds_delayed else visible  # it is routed again
-                self.link(namespace, queue).appender.add(copy, size_bytes, partial(stored, name))
+                self.link(namespace, queue).appender.add(
+                    copy, size_bytes, partial(stored, name), publisher
+                )
 
     # --- `Owners`, for the queues and coordinators of this broker
 

@@ -19,7 +19,7 @@ from broker.settings import AmqpLimits, BrokerLimits, ExchangeLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
-from magnetar.errors import ConnectionFailed, ConsumerBusy, ResourceInUse
+from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
@@ -275,6 +275,32 @@ async def test_a_queue_at_its_quota_holds_only_its_own_publishers(cluster, monke
 
         await sdk.admin.policies.set({"backlog_quota_bytes": None}, namespace="public/default")
         assert not await held.confirmed()
+
+
+async def test_each_connection_counts_as_a_producer_and_each_consumer_as_one(cluster):
+    near, far = await cluster.add(), await cluster.add()
+    first, second, third = [await cluster.client(one) for one in (near, far, far)]
+
+    async def is_refused(raw, body: bytes) -> bool:
+        raw.start_publishing("limited", body)
+        return bool(await raw.confirmed())
+
+    async with Client(f"magnetar://{near.address}") as sdk:
+        limits = {"max_producers_per_topic": 2, "max_consumers_per_topic": 1}
+        await sdk.admin.policies.set(limits, namespace="public/default")
+        await first.declare("limited")
+        assert not await is_refused(first, b"a") and not await is_refused(second, b"b")
+        both = is_refused(second, b"c"), is_refused(third, b"refused")
+        assert await asyncio.gather(*both) == [False, True]
+        with pytest.raises(ProducerBusy):
+            await sdk.create_producer("limited")
+
+        second.writer.close()
+        await eventually(lambda: is_refused(third, b"d"), False)
+        await first.consume("limited")
+        assert await first.bodies(4) == [b"a", b"b", b"c", b"d"]
+        with pytest.raises(Closed, match="max_consumers_per_topic"):
+            await third.consume("limited")
 
 
 async def test_the_confirms_behind_a_waiting_message_are_bounded(cluster, monkeypatch):

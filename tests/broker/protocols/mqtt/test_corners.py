@@ -179,8 +179,8 @@ async def test_a_session_with_a_short_queue_reads_its_backlog_once(empty_cluster
     await offline(empty_cluster, "s", "a")
     await (await empty_cluster.client()).publish("a", *numbers(0, 100))
     counted = []
-    empty_cluster.topic.open_fetcher().served = lambda first, last, _size_bytes: counted.append(
-        last.entry.end_ordinal - first
+    empty_cluster.topic.open_fetcher().served = lambda first, last, _size_bytes, **_: (
+        counted.append(last.entry.end_ordinal - first)
     )
 
     one = await empty_cluster.client("s", **PERSISTENT)
