@@ -29,6 +29,7 @@ MODULES = (
     "magnetar.admin.ledgers",
     "magnetar.admin.messages",
     "magnetar.admin.permissions",
+    "magnetar.admin.acls",
     "magnetar.admin.schedule",
     "magnetar.admin.schedule_values",
     "magnetar.admin.subscriptions",

@@ -10,7 +10,7 @@ Modules:
 - `admin`: the `Admin` class, which holds all groups of calls.
 - `tenants`: tenants, namespaces and policies.
 - `permissions`: the permissions of roles.
-- `acl_values`: ACLs and their filters.
+- `acls`, `acl_values`: ACLs and their filters.
 - `access`: revokes tokens, and lists the requests that brokers refused.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.

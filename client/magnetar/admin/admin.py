@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from magnetar.admin.access import Access
+from magnetar.admin.acls import Acls
 from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.clusters import Clusters
 from magnetar.admin.codec import read
@@ -38,6 +39,7 @@ class Admin:
         tenants: Tenants.
         namespaces: Namespaces.
         permissions: The permissions of roles.
+        acls: The ACLs of namespaces.
         access: Revoked tokens and refused clients.
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
@@ -58,6 +60,7 @@ class Admin:
         self.tenants = Tenants(transport)
         self.namespaces = Namespaces(transport)
         self.permissions = Permissions(transport)
+        self.acls = Acls(transport)
         self.access = Access(transport)
         self.policies = Policies(transport)
         self.topics = Topics(transport)

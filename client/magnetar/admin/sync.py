@@ -8,6 +8,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from magnetar.admin import admin as asynchronous
 from magnetar.admin.access import Access as AsyncAccess
+from magnetar.admin.acls import Acls as AsyncAcls
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
 from magnetar.admin.clusters import Clusters as AsyncClusters
@@ -102,6 +103,14 @@ class Permissions(_Blocking[AsyncPermissions]):
     grant = _blocking(AsyncPermissions.grant)
     revoke = _blocking(AsyncPermissions.revoke)
     list = _blocking(AsyncPermissions.list)
+
+
+class Acls(_Blocking[AsyncAcls]):
+    """The blocking version of `magnetar.admin.acls.Acls`."""
+
+    create = _blocking(AsyncAcls.create)
+    list = _blocking(AsyncAcls.list)
+    delete = _blocking(AsyncAcls.delete)
 
 
 class Access(_Blocking[AsyncAccess]):
@@ -239,6 +248,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.tenants = Tenants(admin.tenants, run)
         self.namespaces = Namespaces(admin.namespaces, run)
         self.permissions = Permissions(admin.permissions, run)
+        self.acls = Acls(admin.acls, run)
         self.access = Access(admin.access, run)
         self.policies = Policies(admin.policies, run)
         self.topics = Topics(admin.topics, run)

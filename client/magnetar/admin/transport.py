@@ -14,6 +14,7 @@ SERVICE = "magnetar.v1.Admin"
 READS = frozenset(
     {
         "ListPermissions",
+        "ListAcls",
         "ListTenants",
         "GetTenant",
         "ListNamespaces",
@@ -64,6 +65,7 @@ READS = frozenset(
 REPEATABLE = READS | {
     "CancelScheduled",
     "MoveScheduled",
+    "CreateAcls",
     "GrantPermission",
     "RevokePermission",
     "RevokeToken",

@@ -144,6 +144,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
                 _registered_method=True)
+        self.CreateAcls = channel.unary_unary(
+                '/magnetar.v1.Admin/CreateAcls',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateAclsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.ListAcls = channel.unary_unary(
+                '/magnetar.v1.Admin/ListAcls',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
+                _registered_method=True)
+        self.DeleteAcls = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteAcls',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
+                _registered_method=True)
         self.SetPolicies = channel.unary_unary(
                 '/magnetar.v1.Admin/SetPolicies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SetPoliciesRequest.SerializeToString,
@@ -682,6 +697,25 @@ class AdminServicer:
 
     def ListRefusals(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateAcls(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAcls(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteAcls(self, request, context):
+        """Returns the deleted ACLs.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1324,6 +1358,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListRefusals,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.SerializeToString,
+            ),
+            'CreateAcls': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateAcls,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.CreateAclsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListAcls': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAcls,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.SerializeToString,
+            ),
+            'DeleteAcls': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteAcls,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.SerializeToString,
             ),
             'SetPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.SetPolicies,
@@ -2320,6 +2369,87 @@ class Admin:
             '/magnetar.v1.Admin/ListRefusals',
             magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateAcls(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CreateAcls',
+            magnetar_dot_wire_dot_admin__pb2.CreateAclsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAcls(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListAcls',
+            magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteAcls(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteAcls',
+            magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -62,6 +62,10 @@ class AdminStub:
     RestoreToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]
     ListRevokedTokens: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]
     ListRefusals: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]
+    CreateAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]
+    ListAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
+    DeleteAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
+    """Returns the deleted ACLs."""
     SetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]
     GetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -222,6 +226,10 @@ class AdminAsyncStub(AdminStub):
     RestoreToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListRevokedTokens: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]  # type: ignore[assignment]
     ListRefusals: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]  # type: ignore[assignment]
+    CreateAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    ListAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
+    DeleteAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
+    """Returns the deleted ACLs."""
     SetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     GetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -511,6 +519,28 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListRefusalsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.RefusalsReply, _abc.Awaitable[_admin_pb2.RefusalsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateAcls(
+        self,
+        request: _admin_pb2.CreateAclsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListAcls(
+        self,
+        request: _admin_pb2.AclFilterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.AclsReply, _abc.Awaitable[_admin_pb2.AclsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteAcls(
+        self,
+        request: _admin_pb2.AclFilterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.AclsReply, _abc.Awaitable[_admin_pb2.AclsReply]]:
+        """Returns the deleted ACLs."""
 
     @_abc_1.abstractmethod
     def SetPolicies(

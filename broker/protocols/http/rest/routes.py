@@ -6,6 +6,7 @@ from typing import Final
 
 from broker.protocols.http.rest import (
     access,
+    acls,
     backlogs,
     clusters,
     dead_letters,
@@ -36,7 +37,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Exchanges and queues": exchanges.ROUTES,
     "Schemas": schemas.ROUTES,
     "Search, trace and doctor": inspection.ROUTES,
-    "Permissions": (*permissions.ROUTES, *access.ROUTES),
+    "Permissions": (*permissions.ROUTES, *acls.ROUTES, *access.ROUTES),
     "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
 }

@@ -1,7 +1,7 @@
 """Administration over gRPC.
 
 - `service`: the `Admin` service, which parses, authorizes and dispatches each call
-- `tenant_calls`, `topic_calls`, `permission_calls`, `access_calls`, `cluster_calls`,
+- `tenant_calls`, `topic_calls`, `permission_calls`, `acl_calls`, `access_calls`, `cluster_calls`,
   `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
   `broker.service.administration`
 - `balance_calls`: the calls between brokers that move topics

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from broker.access.rules import Resource
 from broker.api.requests import NotServing
 from broker.protocols.rpc.administration.access_calls import AccessCalls
+from broker.protocols.rpc.administration.acl_calls import AclCalls
 from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
@@ -44,6 +45,7 @@ CALL_GROUPS = (
     TenantCalls,
     TopicCalls,
     PermissionCalls,
+    AclCalls,
     BalanceCalls,
     AccessCalls,
     ClusterCalls,

@@ -6,7 +6,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `commands`: registers the subcommands.
 - `arguments`: shared options and the confirmation prompt.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
-- `permissions`, `access`: access control.
+- `permissions`, `acls`, `access`: access control.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
 - `exchanges`, `queues`: exchanges, bindings and queues.
 - `topic_report`: prints statistics as text.

@@ -6,6 +6,7 @@ import typer
 
 from magnetar.cli.admin import (
     access,
+    acls,
     cluster,
     clusters,
     exchanges,
@@ -26,6 +27,7 @@ app = typer.Typer(rich_markup_mode=None)
 app.add_typer(tenants.app, name="tenants")
 app.add_typer(namespaces.app, name="namespaces")
 app.add_typer(permissions.app, name="permissions")
+app.add_typer(acls.app, name="acls")
 app.add_typer(access.app, name="access")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")

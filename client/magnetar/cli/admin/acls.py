@@ -1,0 +1,116 @@
+"""`magnetar admin acls`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import typer
+
+from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.cli.admin.arguments import Namespace, administration
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, plain, table
+
+app = typer.Typer(help="Create, list and delete ACLs.", no_args_is_help=True, rich_markup_mode=None)
+Principal = Annotated[str, typer.Option(help="Only this principal, such as User:billing.")]
+Operation = Annotated[str, typer.Option(help="Only this operation, such as read.")]
+ResourceType = Annotated[str, typer.Option(help="Only topic, group, transactional_id or cluster.")]
+Name = Annotated[str, typer.Option(help="Only this resource name.")]
+PatternType = Annotated[
+    str, typer.Option(help="Only literal or prefixed. With match, all that apply to --name.")
+]
+Permission = Annotated[str, typer.Option(help="Only allow or deny.")]
+Host = Annotated[str, typer.Option(help="Only this host.")]
+
+
+@app.command()
+def create(
+    namespace: Namespace,
+    principal: Annotated[
+        str,
+        typer.Argument(metavar="PRINCIPAL", help="User:NAME for a role or group, or User:*."),
+    ],
+    operations: Annotated[
+        str,
+        typer.Argument(
+            metavar="OPERATIONS",
+            help="Comma-separated operations: all, read, write, create, delete, alter, describe,"
+            " describe_configs and alter_configs.",
+        ),
+    ],
+    resource_type: Annotated[
+        str, typer.Argument(metavar="TYPE", help="One of topic, group, transactional_id, cluster.")
+    ],
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="Name within the namespace, or * for all.")
+    ],
+    prefixed: Annotated[
+        bool, typer.Option("--prefixed", help="Match every name that starts with NAME.")
+    ] = False,
+    deny: Annotated[bool, typer.Option("--deny", help="Deny instead of allowing.")] = False,
+    host: Annotated[str, typer.Option(help="IP address of the clients, or * for all.")] = "*",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Allow or deny operations on a topic, a group or a transactional id.
+
+    \b
+    magnetar admin acls create shop/orders User:billing read group billing- --prefixed
+    """
+    rest = "prefixed" if prefixed else "literal", "deny" if deny else "allow", host
+    acls = [Acl(principal, x.strip(), resource_type, name, *rest) for x in operations.split(",")]
+    with administration(url) as admin:
+        admin.acls.create(namespace, acls)
+
+
+@app.command("list")
+@with_json_switch
+def list_acls(
+    namespace: Namespace,
+    principal: Principal = "",
+    operation: Operation = "",
+    resource_type: ResourceType = "",
+    name: Name = "",
+    pattern_type: PatternType = "",
+    permission: Permission = "",
+    host: Host = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the ACLs of a namespace."""
+    wanted = AclFilter(principal, operation, resource_type, name, pattern_type, permission, host)
+    with administration(url) as admin:
+        _print(admin.acls.list(namespace, wanted), output)
+
+
+@app.command()
+@with_json_switch
+def delete(
+    namespace: Namespace,
+    principal: Principal = "",
+    operation: Operation = "",
+    resource_type: ResourceType = "",
+    name: Name = "",
+    pattern_type: PatternType = "",
+    permission: Permission = "",
+    host: Host = "",
+    everything: Annotated[
+        bool, typer.Option("--all", help="Without a filter, delete all ACLs of the namespace.")
+    ] = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Delete the ACLs that match all given options, and print them."""
+    wanted = AclFilter(principal, operation, resource_type, name, pattern_type, permission, host)
+    if wanted in (AclFilter(), AclFilter(pattern_type="match")) and not everything:
+        raise typer.BadParameter("no filter is given; add one, such as --principal, or add --all")
+    with administration(url) as admin:
+        _print(admin.acls.delete(namespace, wanted), output)
+
+
+def _print(found: Sequence[Acl], output: Format) -> None:
+    if output.structured:
+        dump(output, plain(found))
+    else:
+        table(plain(found), "no ACLs")
