@@ -1046,15 +1046,16 @@ class AuthenticationLimits:
         256,
         1,
         100_000,
-        "Maximum number of checks in progress per provider. Further clients get a retryable error.",
+        "Maximum number of checks in progress per provider. Further clients get a retryable error."
+        " For stored users, the tenants with checks in progress get equal shares.",
     )
     timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
     hashing_threads: int = setting(
         2,
         1,
         64,
-        "Number of passwords that are checked against the users file at a time. Each check uses"
-        " 64 MiB.",
+        "Number of passwords that are checked at a time against the users file, and against stored"
+        " users. A check of an Argon2 hash uses 64 MiB.",
     )
     ldap_threads: int = setting(
         8, 1, 256, "Maximum number of concurrent connections to the LDAP directory."

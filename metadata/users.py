@@ -174,6 +174,13 @@ class UserRepository:
         with suppress(NotFound, NotEmpty):
             await delete_settled(self._store, path)
 
+    async def tenants(self) -> frozenset[str]:
+        """Return the tenants that have a folder of users."""
+        return frozenset(map(paths.decode_name, await child_names(self._store, paths.TENANT_USERS)))
+
+    def watch_tenants(self, callback: Callable[[], None]) -> Cancel:
+        return self._store.watch(paths.TENANT_USERS, callback)
+
     def watch(self, tenant: str, name: str, callback: Callable[[], None]) -> Cancel:
         """Call `callback` after the user is created, changed or deleted, and after a reconnect."""
         return self._store.watch(paths.user(tenant, name), callback)

@@ -12,6 +12,7 @@ from random import Random, SystemRandom
 from typing import Final
 
 from magnetar.abridge import quoted
+from magnetar.admin.values import UserInfo
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -27,6 +28,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import TenantRepository
 from metadata.users import Password, UserRecord, UserRepository, Verifier
 from tenants.administration import change_in_order, tenant_not_found
+from tenants.imported_hashes import matcher_of
 from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
 from tenants.roles import TENANT_PREFIX, check_roles
@@ -68,6 +70,14 @@ def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
     return unique
 
 
+def user_info(record: UserRecord) -> UserInfo:
+    """Return what an administrator may see of a user."""
+    mechanisms = tuple(one.mechanism for first in record.passwords[:1] for one in first.verifiers)
+    return UserInfo(
+        record.tenant, record.name, record.groups, mechanisms, len(record.passwords) > 1
+    )
+
+
 class UserAdministration:
     """Creates, reads, changes and deletes users. The caller must authorize each call.
 
@@ -86,12 +96,26 @@ class UserAdministration:
         self._tenants = TenantRepository(store)
 
     async def create(
-        self, tenant: str, name: str, password: str, groups: Iterable[str] = ()
+        self,
+        tenant: str,
+        name: str,
+        password: str,
+        groups: Iterable[str] = (),
+        imported_hash: str = "",
     ) -> UserRecord:
-        """Create a user. Raises ResourceExists, or NotSupported during an upgrade."""
-        check_password(password)
+        """Create a user with either a password or the hash of another system.
+
+        Raises ResourceExists, or NotSupported during an upgrade.
+        """
         record = UserRecord(tenant, user_name(name), _checked_groups(groups))
-        hashed = await self._derive(password)
+        if not imported_hash:
+            check_password(password)
+            hashed = await self._derive(password)
+        elif password:
+            raise InvalidArgument("both a password and a password hash were given; give only one")
+        else:
+            matcher_of(imported_hash)
+            hashed = Password(imported_hash=imported_hash)
         return await self._create(replace(record, passwords=(hashed,)))
 
     async def get(self, tenant: str, name: str) -> UserRecord:
@@ -267,6 +291,7 @@ class UserCache:
         self._callbacks: list[Callable[[], None]] = []
         self._records.on_change(self._changed)
         self._records.on_dropped = self._changed
+        self._tenants: RecordCache[frozenset[str]] = RecordCache(1)
 
     async def get(self, tenant: str, name: str) -> UserRecord | None:
         async def read() -> tuple[UserRecord | None]:
@@ -279,6 +304,10 @@ class UserCache:
             f"{tenant}/{name}", read, lambda callback: self._users.watch(tenant, name, callback)
         )
         return record
+
+    async def tenants(self) -> frozenset[str]:
+        """Return the tenants in which a user was ever created."""
+        return await self._tenants.get("", self._users.tenants, self._users.watch_tenants)
 
     async def find(self, login_name: str, tenant: str) -> UserRecord | None:
         """Return the user that a login name means on a connection to `tenant`.
@@ -303,6 +332,7 @@ class UserCache:
         """Cancel all watches."""
         self._callbacks.clear()
         self._records.stop()
+        self._tenants.stop()
 
     def _changed(self) -> None:
         for callback in self._callbacks:

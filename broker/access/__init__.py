@@ -11,6 +11,7 @@ Modules, in reading order:
 - `authenticator`: verifies credentials through the providers, and caches the results
 - `authorizer`: asks a custom authorization provider, and caches the results
 - `providers`: one verifier for each kind of credentials, such as tokens or passwords
+- `fair_checks`: divides the checks of stored users' passwords between tenants
 - `stored_identity`: notices that a logged-in stored user was changed or deleted
 - `wrong_passwords`: a cache of rejected passwords
 - `scram_guard`: invented salts and delays for SCRAM logins that fail

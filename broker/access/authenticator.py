@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from broker.access.providers import WRONG_PASSWORD
+from broker.access.providers.stored_users import StoredUsersProvider
 from broker.access.wrong_passwords import WrongPasswords
 from broker.settings import AuthenticationLimits
 from magnetar.concurrency.shielded import shielded
@@ -25,7 +26,7 @@ LOG_INTERVAL_S: Final = 10.0
 _log = logging.getLogger(__name__)
 
 
-def credentials_of(header: str, certificate: bytes) -> Credentials:
+def credentials_of(header: str, certificate: bytes, tenant: str = "") -> Credentials:
     """Extract the credentials from an `Authorization` header or a client certificate.
 
     If both are present, the header is used, because the certificate may belong to a proxy in front
@@ -41,7 +42,7 @@ def credentials_of(header: str, certificate: bytes) -> Credentials:
         with suppress(ValueError):
             username, _, password = _text(b64decode(value.strip(), validate=True)).partition(":")
             if username and password:
-                return Credentials(username=username, password=password)
+                return Credentials(username=username, password=password, tenant=tenant)
     raise Unauthorized(
         "invalid Authorization header; send `Authorization: Bearer TOKEN`, or `Authorization:"
         " Basic` with USER:PASSWORD in Base64; no part may be empty"
@@ -66,6 +67,9 @@ class Authenticator:
         self, providers: Mapping[str, Provider], limits: AuthenticationLimits, clock: Clock
     ) -> None:
         self._providers = providers
+        self._stored = next(
+            (one for one in providers.values() if isinstance(one, StoredUsersProvider)), None
+        )
         self._limits = limits
         self._clock = clock
         self._cache: OrderedDict[Credentials, tuple[float, Identity]] = OrderedDict()
@@ -84,7 +88,9 @@ class Authenticator:
             raise self._unknown(credentials)
         self._evict()
         if cached := self._cache.get(credentials):
-            return cached[1]
+            if await self._is_current(cached[1]):
+                return cached[1]
+            self._cache.pop(credentials, None)
         check = self._checks.get(credentials)
         if check is None:
             key = self._wrong.key(credentials)
@@ -98,6 +104,12 @@ class Authenticator:
     def stop(self) -> None:
         for check in self._checks.values():
             check.cancel()
+
+    async def _is_current(self, identity: Identity) -> bool:
+        try:
+            return self._stored is None or await self._stored.is_current(identity)
+        except MagnetarError:  # the provider will report it
+            return False
 
     def _evict(self) -> None:
         cache, now_s = self._cache, self._clock.monotonic_s()
@@ -126,7 +138,8 @@ class Authenticator:
         limits, provider = self._limits, self._providers[name]
         if not provider.accepts(credentials):
             return None
-        if self._pending[name] >= limits.pending:
+        # The stored users' provider applies the limit itself, per tenant.
+        if self._pending[name] >= limits.pending and provider is not self._stored:
             raise self._failed(
                 name, f"{limits.pending:,} checks are in progress (setting authentication.pending)"
             )

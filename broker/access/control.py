@@ -92,19 +92,21 @@ class AccessControl:
         """Whether access control is enabled, even if violations are only logged."""
         return self._mode is not AccessControlMode.OFF
 
-    async def principal(self, peer: str, header: str, certificate: bytes = b"") -> Principal:
+    async def principal(
+        self, peer: str, header: str, certificate: bytes = b"", tenant: str = ""
+    ) -> Principal:
         """Return the principal for an `authorization` header and a client certificate.
 
         Invalid credentials raise no error. Instead, `Principal.problem` says why they were
         rejected. Raises ConnectionFailed if access control is enforced and an authentication
-        provider is unavailable.
+        provider is unavailable. `tenant` is the connection's, in which a plain user name is sought.
         """
         if self._authenticator is None or self._brokers is None:
             return Principal(peer)
         try:
             if forwarded := self._brokers.principal(peer, header):
                 return forwarded
-            credentials = credentials_of(header, certificate)
+            credentials = credentials_of(header, certificate, tenant)
             found = await self._authenticator.identify(credentials, peer)
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
@@ -117,6 +119,7 @@ class AccessControl:
             groups=tuple(found.groups),
             token_id=credentials.token and token_id(credentials.token),
             credentials=credentials,
+            identity=found,
         )
 
     async def find_user(self, login_name: str, tenant: str) -> UserRecord | None:
@@ -125,6 +128,13 @@ class AccessControl:
         Raises the metadata store's error if a record cannot be read.
         """
         return None if self._users is None else await self._users.find(login_name, tenant)
+
+    async def has_tenant_users(self) -> bool:
+        """Return whether a user name can depend on the tenant. False if that cannot be read."""
+        try:
+            return self._users is not None and bool(await self._users.tenants())
+        except MagnetarError:
+            return False
 
     def principal_of_user(self, peer: str, user: UserRecord, verifier: Verifier) -> Principal:
         """Return the principal of a user that has proved that it knows the verifier's password.
@@ -141,6 +151,8 @@ class AccessControl:
         end open streams.
         """
         if not self._enforced or self._authenticator is None or principal.credentials is None:
+            return False
+        if isinstance(principal.identity, StoredIdentity):  # `check` notices it without hashing
             return False
         try:
             found = await self._authenticator.identify(principal.credentials, principal.peer)

@@ -6,10 +6,12 @@ A provider's libraries are imported only if the provider is configured.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from broker.access.authenticator import Authenticator
 from broker.access.authorizer import Authorizer
 from broker.access.control import ALL_TENANTS, AccessControl
+from broker.access.providers.stored_users import StoredUsersProvider
 from broker.access.scram_guard import ScramGuard
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
@@ -24,6 +26,8 @@ from metadata.store import MetadataStore
 from tenants.grants import GrantCache
 from tenants.users import UserCache
 
+STORED_PASSWORDS: Final = "passwords of stored users"
+
 
 def access_control(
     settings: AccessSettings,
@@ -36,20 +40,21 @@ def access_control(
 
     Raises InvalidArgument for invalid settings or files.
     """
+    users = UserCache(store)
     scram = ScramGuard(keys, settings.limits, clock)
     if settings.mode is AccessControlMode.OFF:
         if settings.authorization_plugin:
             raise InvalidArgument("--authorization-provider needs --access-control enforce or log")
-        return AccessControl(users=UserCache(store), scram=scram)  # SCRAM always needs a user
+        return AccessControl(users=users, scram=scram)  # SCRAM always needs a user
     from broker.access.broker_tokens import BrokerTokens
 
-    providers = dict(providers_of(settings, clock))
-    if not providers:
+    providers = dict(providers_of(settings, clock, users))
+    if [*providers] == [STORED_PASSWORDS] and not settings.superusers:
         raise InvalidArgument(
             f"no authentication is configured: --access-control {settings.mode} needs --token-key,"
             " --oidc-issuer, --certificate-role, --users-file, --ldap-url or"
-            " --authentication-provider; to create a token key, run `magnetar token create-key"
-            " FILE`"
+            " --authentication-provider, or a --superuser who is a stored user; to create a token"
+            " key, run `magnetar token create-key FILE`"
         )
     return AccessControl(
         settings.mode,
@@ -63,7 +68,7 @@ def access_control(
         replication_roles=[*map(_role_and_tenant, settings.replication_roles)],
         authorizer=_authorizer(settings, clock),
         scram=scram,
-        users=UserCache(store),
+        users=users,
     )
 
 
@@ -88,7 +93,9 @@ def _role_and_tenant(text: str) -> tuple[str, str]:
     return role, tenant
 
 
-def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, Provider]]:
+def providers_of(
+    settings: AccessSettings, clock: Clock, users: UserCache | None = None
+) -> Iterator[tuple[str, Provider]]:
     """Yield the configured authentication providers in the order in which they are tried.
 
     Each provider is paired with a description of the credentials that it accepts.
@@ -110,10 +117,16 @@ def providers_of(settings: AccessSettings, clock: Clock) -> Iterator[tuple[str, 
         from broker.access.providers.certificates import CertificateProvider
 
         yield "client certificates", CertificateProvider(settings.certificate_role)
+    file = None
     if settings.users_file:
         from broker.access.providers.users_file import UsersFileProvider
 
-        yield "passwords", UsersFileProvider(settings.users_file, settings.limits)
+        file = UsersFileProvider(settings.users_file, settings.limits)
+    if users is not None:  # before the file, which is slow for the names that it lacks
+        is_in_file = file.has if file else lambda _: False
+        yield STORED_PASSWORDS, StoredUsersProvider(users, settings.limits, is_in_file)
+    if file:
+        yield "passwords", file
     if settings.ldap.urls:
         from broker.access.providers.ldap import LdapProvider
 

@@ -99,6 +99,8 @@ RULES: Final[Mapping[str, Need]] = {
     "permissions.set": Need.TENANT,
     "acls.list": Need.TENANT,
     "acls.set": Need.TENANT,
+    "users.list": Need.TENANT,
+    "users.set": Need.TENANT,
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,

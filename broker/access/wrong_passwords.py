@@ -65,7 +65,7 @@ class WrongPasswords:
         if not credentials.password:
             return ""
         versions = [one.version() for one in self._versioned]
-        return _digest(credentials.username, credentials.password, versions)
+        return _digest(credentials.username, credentials.password, credentials.tenant, versions)
 
     def reason(self, key: str, peer: str) -> str | None:
         """Return the cached reason for rejecting a password, or None if a provider must check the

@@ -25,6 +25,8 @@ class Credentials:
     password: str = ""
     certificate: bytes = b""
     """The client's certificate in DER, already verified by the TLS handshake."""
+    tenant: str = ""
+    """The tenant that a Kafka, AMQP or MQTT client with a password names. It is unverified."""
 
 
 @dataclass(frozen=True, slots=True)

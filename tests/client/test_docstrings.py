@@ -37,6 +37,7 @@ MODULES = (
     "magnetar.admin.tenants",
     "magnetar.admin.topic_values",
     "magnetar.admin.topics",
+    "magnetar.admin.users",
     "magnetar.admin.values",
 )
 """A module's public names are its `__all__`, or else the classes and functions that it defines."""

@@ -34,6 +34,7 @@ MODULES = (
     "magnetar.admin.tenants",
     "magnetar.admin.topic_values",
     "magnetar.admin.topics",
+    "magnetar.admin.users",
     "magnetar.admin.values",
     "magnetar.admin.access",
     "magnetar.admin.clusters",

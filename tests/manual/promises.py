@@ -276,4 +276,8 @@ PROMISES: dict[str, dict[str, str]] = {
         "Nothing is lost: they open again": "manual/operating::"
         "a_topic_in_a_newer_format_does_not_open_and_is_whole_after_the_upgrade"
     },
+    "operating/users.md": {
+        "never a superuser": "broker/access/separation::"
+        "a_tenants_role_has_no_rights_outside_its_tenant"
+    },
 }

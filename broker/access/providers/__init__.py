@@ -3,6 +3,7 @@
 - `token_keys`: tokens signed with the cluster's own keys
 - `oidc`: tokens of an OpenID Connect provider
 - `certificates`: TLS client certificates
+- `stored_users`: passwords of the users in the cluster's metadata
 - `users_file`: passwords in a file
 - `ldap`: passwords in an LDAP directory
 - `plugins`: providers from other installed packages, also for authorization

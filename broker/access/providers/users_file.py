@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import hmac
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 from broker.access.providers import WRONG_PASSWORD
 from broker.settings import AuthenticationLimits
-from magnetar.errors import Unauthorized
+from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.small_files import ReloadedFile
 from magnetar.users import hash_of, matches, normalized, read_users
@@ -31,6 +32,12 @@ class UsersFileProvider:
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password)
+
+    def has(self, name: str) -> bool:
+        """Return whether the file lists a user, or did so when it was last readable."""
+        with suppress(InvalidArgument):
+            return normalized(name) in self._users.read()
+        return normalized(name) in self._read
 
     def version(self) -> object:
         try:

@@ -63,7 +63,7 @@ class MqttRequests:
             for name in await access.granted_topics(principal, whole):
                 resource = replace(whole, topic=name, is_mqtt_filter=True)
                 granted, template = split_grant_topic(name)
-                found = granted == topic.full and _filled_in(template, principal.role, client_id)
+                found = granted == topic.full and _filled_in(template, principal.name, client_id)
                 if found and await access.allows(principal, operation, resource):
                     filters.append(found)
                     used.append((operation, resource))

@@ -44,8 +44,14 @@ async def shake_hands(
     given, mechanism, response, _locale = await expect(Method.CONNECTION_START_OK)
     client.client_properties = decode_table(given)
     client.user, header = _credentials(mechanism, response)
-    await client.credentials.log_in(header)
-    client.principal = client.credentials.principal_for(client)
+    # A plain name may mean a user of the virtual host's tenant, which the client names last.
+    needs_host = (
+        header.startswith("Basic ")
+        and "/" not in client.user
+        and await client.broker.access.has_tenant_users()
+    )
+    if not needs_host:
+        await _log_in(client, header)
 
     limits = client.limits
     client.send(0, Method.CONNECTION_TUNE, limits.max_channels, MAX_FRAME_BYTES, limits.heartbeat_s)
@@ -60,6 +66,8 @@ async def shake_hands(
 
     host = (await expect(Method.CONNECTION_OPEN))[0]
     client.namespace = full_namespace(host.removeprefix("/"))
+    if needs_host:
+        await _log_in(client, header)
     try:
         client.max_message_bytes = await client.requests.open_namespace(
             client.principal, client.namespace
@@ -72,10 +80,15 @@ async def shake_hands(
     client.send(0, Method.CONNECTION_OPEN_OK, "")
 
 
+async def _log_in(client: Client, header: str) -> None:
+    await client.credentials.log_in(header, tenant=client.namespace.partition("/")[0])
+    client.principal = client.credentials.principal_for(client)
+
+
 async def update_secret(client: Client, secret: bytes) -> None:
     """Renew the connection's credentials with a new password or token."""
     header = password_header(client.user, secret.decode(errors="replace"))
-    await client.credentials.log_in(header, again=True)
+    await client.credentials.log_in(header, again=True, tenant=client.namespace.partition("/")[0])
     client.send(0, Method.CONNECTION_UPDATE_SECRET_OK)
 
 

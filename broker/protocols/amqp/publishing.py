@@ -136,7 +136,7 @@ class Publishing:
     def _checked(self, properties: Properties) -> Properties:
         client, fields = self._client, properties.fields
         if (user := fields.get(Property.USER_ID)) is not None:
-            known = client.principal.role or client.user
+            known = client.principal.name or client.user
             if user != known.encode():
                 raise InvalidArgument(
                     f"user_id property set to {quoted(user.decode(errors='replace'))} but"

@@ -109,7 +109,7 @@ class Login:
         header, named = (_plain if self._mechanism == PLAIN else _bearer)(message)
         namespace = _namespace(named)
         self._check_namespace(namespace)
-        await self._client.credentials.log_in(header, again=self.is_in_use)
+        await self._client.credentials.log_in(header, again=self.is_in_use, tenant=namespace.tenant)
         self._finish(namespace)
         return b""
 

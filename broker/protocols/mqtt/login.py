@@ -59,7 +59,8 @@ async def log_in(
         )
     try:
         topic, user = topic_and_user(login.user)
-        await credentials.log_in(password_header(user, login.password) if login.password else "")
+        header = password_header(user, login.password) if login.password else ""
+        await credentials.log_in(header, tenant=topic.tenant)
         await broker.internal_topics.refuse("connect to", topic)
     except NotPermitted:
         raise

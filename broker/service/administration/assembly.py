@@ -53,6 +53,7 @@ from tenants.members import ClusterMembers
 from tenants.permissions import PermissionAdministration
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
+from tenants.users import UserAdministration
 
 
 class AssembledAdministration(NamedTuple):
@@ -145,6 +146,7 @@ def administration_of(
         broker.transaction_router,
         ExchangeAdministration(broker.exchanges, catalog),
         RoutedHalfMessages(routing),
+        UserAdministration(store, broker.parts.site.level),
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -41,6 +41,7 @@ from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
 from tenants.permissions import PermissionAdministration
 from tenants.policy_view import PolicyView
+from tenants.users import UserAdministration
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ class AdministrationApi:
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
     half_messages: RoutedHalfMessages
+    users: UserAdministration
     clock: Clock
 
     if not TYPE_CHECKING:  # mypy would accept any attribute name

@@ -12,6 +12,7 @@ Modules:
 - `permissions`: the permissions of roles.
 - `acls`, `acl_values`: ACLs and their filters.
 - `access`: revokes tokens, and lists the requests that brokers refused.
+- `users`: the users that are stored in the cluster.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
 - `messages`: looks up, searches and traces messages.

@@ -19,6 +19,7 @@ from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.tenants import Namespaces, Policies, Tenants
 from magnetar.admin.topics import Topics, full
 from magnetar.admin.transport import Transport, invoke
+from magnetar.admin.users import Users
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -41,6 +42,7 @@ class Admin:
         permissions: The permissions of roles.
         acls: The ACLs of namespaces.
         access: Revoked tokens and refused clients.
+        users: Stored users.
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
         subscriptions: Subscriptions and their backlogs.
@@ -62,6 +64,7 @@ class Admin:
         self.permissions = Permissions(transport)
         self.acls = Acls(transport)
         self.access = Access(transport)
+        self.users = Users(transport)
         self.policies = Policies(transport)
         self.topics = Topics(transport)
         self.subscriptions = Subscriptions(transport)

@@ -24,6 +24,7 @@ from magnetar.admin.tenants import Namespaces as AsyncNamespaces
 from magnetar.admin.tenants import Policies as AsyncPolicies
 from magnetar.admin.tenants import Tenants as AsyncTenants
 from magnetar.admin.topics import Topics as AsyncTopics
+from magnetar.admin.users import Users as AsyncUsers
 
 Group = TypeVar("Group")
 Parameters = ParamSpec("Parameters")
@@ -120,6 +121,19 @@ class Access(_Blocking[AsyncAccess]):
     restore_token = _blocking(AsyncAccess.restore_token)
     revoked_tokens = _blocking(AsyncAccess.revoked_tokens)
     refusals = _blocking(AsyncAccess.refusals)
+
+
+class Users(_Blocking[AsyncUsers]):
+    """The blocking version of `magnetar.admin.users.Users`."""
+
+    create = _blocking(AsyncUsers.create)
+    create_from_hash = _blocking(AsyncUsers.create_from_hash)
+    get = _blocking(AsyncUsers.get)
+    list = _blocking(AsyncUsers.list)
+    set_password = _blocking(AsyncUsers.set_password)
+    end_rotation = _blocking(AsyncUsers.end_rotation)
+    set_groups = _blocking(AsyncUsers.set_groups)
+    delete = _blocking(AsyncUsers.delete)
 
 
 class Policies(_Blocking[AsyncPolicies]):
@@ -250,6 +264,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.permissions = Permissions(admin.permissions, run)
         self.acls = Acls(admin.acls, run)
         self.access = Access(admin.access, run)
+        self.users = Users(admin.users, run)
         self.policies = Policies(admin.policies, run)
         self.topics = Topics(admin.topics, run)
         self.subscriptions = Subscriptions(admin.subscriptions, run)

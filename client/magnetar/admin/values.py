@@ -183,6 +183,26 @@ class RevokedToken:
 
 
 @dataclass(frozen=True, slots=True)
+class UserInfo:
+    """A stored user.
+
+    Attributes:
+        tenant: The user's tenant. Empty for a user of the cluster.
+        name: The user's name, without its tenant.
+        groups: The roles whose permissions the user also has.
+        mechanisms: The SCRAM mechanisms that work with the current password. An imported hash
+            has none.
+        has_previous_password: Whether the previous password is still valid.
+    """
+
+    tenant: str
+    name: str
+    groups: tuple[str, ...]
+    mechanisms: tuple[str, ...]
+    has_previous_password: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Refusal:
     """A request that a broker refused, possibly several times.
 

@@ -9,12 +9,12 @@ from magnetar.errors import InvalidArgument
 
 
 class AuthenticationBasic:
-    """Authenticates as a user in the brokers' password file or LDAP directory.
+    """Authenticates as a stored user, or a user in the brokers' password file or LDAP directory.
 
     Use it with a `magnetar+tls://` URL, because only TLS encrypts the password.
 
     Args:
-        username: The user name, which must not contain a colon.
+        username: The user name, which must not contain a colon. A tenant's user is `TENANT/NAME`.
         password: The password.
         method: Must be `"basic"`, even for an LDAP user. This argument exists for compatibility
             with pulsar-client.

@@ -159,6 +159,41 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
                 _registered_method=True)
+        self.CreateUser = channel.unary_unary(
+                '/magnetar.v1.Admin/CreateUser',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateUserRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.GetUser = channel.unary_unary(
+                '/magnetar.v1.Admin/GetUser',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.ListUsers = channel.unary_unary(
+                '/magnetar.v1.Admin/ListUsers',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserNamesReply.FromString,
+                _registered_method=True)
+        self.SetUserPassword = channel.unary_unary(
+                '/magnetar.v1.Admin/SetUserPassword',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetUserPasswordRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.EndPasswordRotation = channel.unary_unary(
+                '/magnetar.v1.Admin/EndPasswordRotation',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.SetUserGroups = channel.unary_unary(
+                '/magnetar.v1.Admin/SetUserGroups',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.DeleteUser = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteUser',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.SetPolicies = channel.unary_unary(
                 '/magnetar.v1.Admin/SetPolicies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SetPoliciesRequest.SerializeToString,
@@ -716,6 +751,49 @@ class AdminServicer:
     def DeleteAcls(self, request, context):
         """Returns the deleted ACLs.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateUser(self, request, context):
+        """In the calls for stored users, an empty tenant means the users of the cluster.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListUsers(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetUserPassword(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndPasswordRotation(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetUserGroups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteUser(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1373,6 +1451,41 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteAcls,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.SerializeToString,
+            ),
+            'CreateUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateUser,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.CreateUserRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'GetUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUser,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'ListUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUsers,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserNamesReply.SerializeToString,
+            ),
+            'SetUserPassword': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetUserPassword,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetUserPasswordRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'EndPasswordRotation': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndPasswordRotation,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'SetUserGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetUserGroups,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'DeleteUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteUser,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'SetPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.SetPolicies,
@@ -2450,6 +2563,195 @@ class Admin:
             '/magnetar.v1.Admin/DeleteAcls',
             magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CreateUser',
+            magnetar_dot_wire_dot_admin__pb2.CreateUserRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetUser',
+            magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListUsers',
+            magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserNamesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetUserPassword(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetUserPassword',
+            magnetar_dot_wire_dot_admin__pb2.SetUserPasswordRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndPasswordRotation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/EndPasswordRotation',
+            magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetUserGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetUserGroups',
+            magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteUser',
+            magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -66,6 +66,14 @@ class AdminStub:
     ListAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     DeleteAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     """Returns the deleted ACLs."""
+    CreateUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]
+    """In the calls for stored users, an empty tenant means the users of the cluster."""
+    GetUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]
+    ListUsers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.UserNamesReply]
+    SetUserPassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserPasswordRequest, _admin_pb2.UserReply]
+    EndPasswordRotation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]
+    SetUserGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]
+    DeleteUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]
     SetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]
     GetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -230,6 +238,14 @@ class AdminAsyncStub(AdminStub):
     ListAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     DeleteAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     """Returns the deleted ACLs."""
+    CreateUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    """In the calls for stored users, an empty tenant means the users of the cluster."""
+    GetUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    ListUsers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.UserNamesReply]  # type: ignore[assignment]
+    SetUserPassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserPasswordRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    EndPasswordRotation: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    SetUserGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    DeleteUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     SetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     GetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -541,6 +557,56 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.AclsReply, _abc.Awaitable[_admin_pb2.AclsReply]]:
         """Returns the deleted ACLs."""
+
+    @_abc_1.abstractmethod
+    def CreateUser(
+        self,
+        request: _admin_pb2.CreateUserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]:
+        """In the calls for stored users, an empty tenant means the users of the cluster."""
+
+    @_abc_1.abstractmethod
+    def GetUser(
+        self,
+        request: _admin_pb2.UserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListUsers(
+        self,
+        request: _admin_pb2.ListUsersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserNamesReply, _abc.Awaitable[_admin_pb2.UserNamesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetUserPassword(
+        self,
+        request: _admin_pb2.SetUserPasswordRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def EndPasswordRotation(
+        self,
+        request: _admin_pb2.UserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetUserGroups(
+        self,
+        request: _admin_pb2.SetUserGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteUser(
+        self,
+        request: _admin_pb2.UserRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def SetPolicies(

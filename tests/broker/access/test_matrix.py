@@ -47,7 +47,8 @@ ALLOWED = {
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
-        topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set""",
+        topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
+        users.list users.set""",
 }
 """All other operations are for `root` alone."""
 

@@ -37,6 +37,7 @@ PARTS: Final[dict[str, Part]] = {
     "exchange": Part(str, "Name of an exchange"),
     "queue": Part(str, "Name of a queue"),
     "role": Part(str, "Name of a role"),
+    "user": Part(str, "Name of a stored user, without its tenant"),
     "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
     "subscription": Part(str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),

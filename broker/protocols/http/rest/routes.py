@@ -23,6 +23,7 @@ from broker.protocols.http.rest import (
     tenants,
     topics,
     transactions,
+    users,
 )
 from broker.protocols.http.rest.route import Route
 
@@ -38,6 +39,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Schemas": schemas.ROUTES,
     "Search, trace and doctor": inspection.ROUTES,
     "Permissions": (*permissions.ROUTES, *acls.ROUTES, *access.ROUTES),
+    "Users": users.ROUTES,
     "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
 }

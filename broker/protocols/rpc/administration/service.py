@@ -29,6 +29,7 @@ from broker.protocols.rpc.administration.tenant_calls import TenantCalls
 from broker.protocols.rpc.administration.topic_calls import TopicCalls
 from broker.protocols.rpc.administration.transaction_calls import TransactionCalls
 from broker.protocols.rpc.administration.unclaimed_calls import UnclaimedCalls
+from broker.protocols.rpc.administration.user_calls import UserCalls
 from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.operations import OPERATIONS
 from broker.protocols.rpc.stream_codec import error_of
@@ -52,6 +53,7 @@ CALL_GROUPS = (
     OperationCalls,
     InspectionCalls,
     UnclaimedCalls,
+    UserCalls,
     SchemaCalls,
     ExchangeCalls,
     GroupCalls,
@@ -81,7 +83,14 @@ ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are s
 are already audited. TakeOverTopic is a step of a lookup. MirrorOffsets and StepTransaction are
 steps of a commit. PublishToExchange and DecideScheduled are left out like every publish.
 """
-SECRET_FIELDS = frozenset({"magnetar.v1.PeerRequest.token"})
+SECRET_FIELDS = frozenset(
+    {
+        "magnetar.v1.PeerRequest.token",
+        "magnetar.v1.CreateUserRequest.password",
+        "magnetar.v1.CreateUserRequest.password_hash",
+        "magnetar.v1.SetUserPasswordRequest.password",
+    }
+)
 """Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""
 SHOWN_ITEMS = 100
 """The maximum number of items of a request's list to format for the log.

@@ -21,6 +21,7 @@ from magnetar.cli.admin import (
     subscriptions,
     tenants,
     topics,
+    users,
 )
 
 app = typer.Typer(rich_markup_mode=None)
@@ -29,6 +30,7 @@ app.add_typer(namespaces.app, name="namespaces")
 app.add_typer(permissions.app, name="permissions")
 app.add_typer(acls.app, name="acls")
 app.add_typer(access.app, name="access")
+app.add_typer(users.app, name="users")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")

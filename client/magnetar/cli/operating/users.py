@@ -50,7 +50,7 @@ def set_password(name: Name, file: File) -> None:
             f"invalid user name {name!r}: it must be printable and non-empty, and must not contain"
             " a colon, start with # or have spaces at either end"
         )
-    _replace(file, name, [f"{name}:{hash_of(_password())}"])
+    _replace(file, name, [f"{name}:{hash_of(read_password())}"])
 
 
 @app.command()
@@ -72,7 +72,8 @@ def list_users(file: File) -> None:
         typer.echo(name)
 
 
-def _password() -> str:
+def read_password() -> str:
+    """Read a new password from a prompt, or from stdin if that is not a terminal."""
     if sys.stdin.isatty():
         return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
     with suppress(UnicodeDecodeError):

@@ -44,6 +44,8 @@ async def test_two_brokers_give_the_same_responses() -> None:
         await second("PUT", "persistent/public/default/plain")
         await first("PUT", "exchanges/public/default/plain")
         await second("PUT", "queues/public/default/plain-queue")
+        await first("PUT", "users/plain", {"password": "a"})
+        await second("PUT", "tenants/public/users/plain", {"password": "a"})
         for topic in ("parted", "plain"):
             await first("PUT", f"persistent/public/default/{topic}/subscription/{REDRIVE}")
             await first("POST", f"schemas/public/default/{topic}/schema", {"type": "STRING"})
@@ -60,6 +62,7 @@ async def test_two_brokers_give_the_same_responses() -> None:
                     namespace="default",
                     topic=topic,
                     exchange=topic,
+                    user=topic,
                     queue=f"{topic}-queue",
                     subscription=REDRIVE,
                     messageId=sent,

@@ -1,0 +1,73 @@
+"""Checks passwords against the users that are stored in the cluster."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable
+from functools import cache, partial
+
+from broker.access.fair_checks import FairChecks
+from broker.access.stored_identity import StoredIdentity
+from broker.settings import AuthenticationLimits
+from magnetar.identity import Credentials, Identity
+from magnetar.topic import DEFAULT_TENANT
+from metadata.users import Password, Verifier
+from tenants.imported_hashes import matcher_of
+from tenants.passwords import HASH_NAMES, ITERATIONS, SALT_BYTES, derive_verifier
+from tenants.users import UserCache
+
+
+class StoredUsersProvider:
+    """Checks passwords against stored users, except for the names that `is_in_file` accepts.
+
+    A wrong password is passed on to the next provider. So a tenant's user cannot lock out an LDAP
+    user of the same name, and a wrong password takes as long as an unknown name.
+    """
+
+    def __init__(
+        self, users: UserCache, limits: AuthenticationLimits, is_in_file: Callable[[str], bool]
+    ) -> None:
+        self._users = users
+        self._is_in_file = is_in_file
+        self._checks = FairChecks(limits)
+        self._changes = 0
+        users.on_change(self._count_change)
+
+    def accepts(self, credentials: Credentials) -> bool:
+        return bool(credentials.password) and not self._is_in_file(credentials.username)
+
+    def version(self) -> object:
+        return self._changes
+
+    async def identify(self, credentials: Credentials) -> Identity | None:
+        tenant = credentials.tenant or DEFAULT_TENANT
+        share = credentials.username.rpartition("/")[0] or tenant
+        if share not in await self._users.tenants():  # an invented tenant gets no share of its own
+            share = ""
+        with self._checks.admitted(share):
+            user = await self._users.find(credentials.username, tenant)
+            check = partial(_matching, user.passwords if user else (), credentials.password)
+            secret = await self._checks.run(share, check)
+        return StoredIdentity.of(user, secret) if user and secret else None
+
+    async def is_current(self, identity: Identity) -> bool:
+        """Return False for a stored user's identity that is out of date. Hashes nothing."""
+        return not isinstance(identity, StoredIdentity) or await identity.is_current(self._users)
+
+    def _count_change(self) -> None:
+        self._changes += 1
+
+
+def _matching(passwords: tuple[Password, ...], given: str) -> Verifier | str | None:
+    """Return the verifier or imported hash that matches. A failure hashes once per mechanism."""
+    derive = cache(partial(derive_verifier, password=given))  # a rotation shares its salts
+    for mechanism in HASH_NAMES:
+        verifiers = [found for one in passwords if (found := one.verifier(mechanism))]
+        if not verifiers:
+            derive(mechanism, ITERATIONS, bytes(SALT_BYTES))
+        for one in verifiers:
+            derived = derive(mechanism, one.iterations, one.salt)
+            if hmac.compare_digest(derived.stored_key, one.stored_key):
+                return one
+    hashes = (one.imported_hash for one in passwords if one.imported_hash)
+    return next((one for one in hashes if matcher_of(one)(given)), None)

@@ -1,0 +1,51 @@
+"""The gRPC handlers for stored users."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Final
+
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill
+from magnetar.wire import admin_pb2 as pb
+from tenants.users import user_info
+
+PAGE_NAMES: Final = 10_000
+
+
+class UserCalls:
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._users = administration.users
+
+    async def CreateUser(self, request: pb.CreateUserRequest, reply: pb.UserReply) -> None:
+        found = await self._users.create(
+            request.tenant, request.name, request.password, request.groups, request.password_hash
+        )
+        fill(reply.user, user_info(found))
+
+    async def GetUser(self, request: pb.UserRequest, reply: pb.UserReply) -> None:
+        fill(reply.user, user_info(await self._users.get(request.tenant, request.name)))
+
+    async def ListUsers(self, request: pb.ListUsersRequest, reply: pb.UserNamesReply) -> None:
+        names = await self._users.list(request.tenant)
+        start = bisect_right(names, request.after)
+        reply.names.extend(names[start : start + PAGE_NAMES])
+        reply.more = start + PAGE_NAMES < len(names)
+
+    async def SetUserPassword(
+        self, request: pb.SetUserPasswordRequest, reply: pb.UserReply
+    ) -> None:
+        found = await self._users.set_password(
+            request.tenant, request.name, request.password, keep_previous=request.keep_previous
+        )
+        fill(reply.user, user_info(found))
+
+    async def EndPasswordRotation(self, request: pb.UserRequest, reply: pb.UserReply) -> None:
+        fill(reply.user, user_info(await self._users.end_rotation(request.tenant, request.name)))
+
+    async def SetUserGroups(self, request: pb.SetUserGroupsRequest, reply: pb.UserReply) -> None:
+        found = await self._users.set_groups(request.tenant, request.name, request.groups)
+        fill(reply.user, user_info(found))
+
+    async def DeleteUser(self, request: pb.UserRequest, _: pb.DoneReply) -> None:
+        await self._users.delete(request.tenant, request.name)

@@ -1,0 +1,207 @@
+"""`magnetar admin users`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from magnetar.cli.admin.arguments import administration
+from magnetar.cli.admin.user_files import users_in
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.users import read_password
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import dump, table
+from magnetar.errors import InvalidArgument, ResourceExists
+from magnetar.runtime.small_files import text_of
+
+app = typer.Typer(
+    help="Manage the users that are stored in the cluster.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
+)
+Name = Annotated[str, typer.Argument(metavar="NAME", help="User name, without its tenant.")]
+Tenant = Annotated[str, typer.Option("--tenant", help="Tenant that the users belong to.")]
+Cluster = Annotated[
+    bool, typer.Option("--cluster", help="Manage the cluster's users instead of a tenant's.")
+]
+Groups = Annotated[
+    list[str] | None,
+    typer.Option("--group", metavar="GROUP", help="Role whose grants also apply. Repeatable."),
+]
+PasswordFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--new-password-file",
+        metavar="FILE",
+        help="File with the user's password. Default: a prompt, or stdin.",
+    ),
+]
+
+
+@app.command()
+def create(
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    groups: Groups = None,
+    file: PasswordFile = None,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Create a user.
+
+    \b
+    magnetar admin users create alice --tenant shop --group fleet
+    """
+    tenant, password = _owner(tenant, cluster), _password(file)
+    with administration(url) as admin:
+        admin.users.create(name, password, tenant=tenant, groups=groups or ())
+    typer.echo(f"created user {name}")
+
+
+@app.command("list")
+@with_json_switch
+def list_users(
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the names of users."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        names = admin.users.list(tenant=tenant)
+    if output.structured:
+        dump(output, names)
+    else:
+        table([{"name": one} for one in names], "no users")
+
+
+@app.command()
+@with_json_switch
+def get(
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show a user's groups and SCRAM mechanisms, and whether it has a previous password."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        user = admin.users.get(name, tenant=tenant)
+    if output.structured:
+        dump(output, user)
+    else:
+        row = {
+            "name": user.name,
+            "groups": ", ".join(user.groups),
+            "mechanisms": ", ".join(user.mechanisms),
+            "previous password": user.has_previous_password,
+        }
+        table([row], "")
+
+
+@app.command("set-password")
+def set_password(
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    keep_previous: Annotated[
+        bool,
+        typer.Option("--keep-previous", help="Keep the current password valid until end-rotation."),
+    ] = False,
+    file: PasswordFile = None,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Change a user's password."""
+    tenant, password = _owner(tenant, cluster), _password(file)
+    with administration(url) as admin:
+        admin.users.set_password(name, password, tenant=tenant, keep_previous=keep_previous)
+    typer.echo(f"set the password of user {name}")
+
+
+@app.command("end-rotation")
+def end_rotation(
+    name: Name, tenant: Tenant = "", cluster: Cluster = False, url: ServiceUrl = DEFAULT_URL
+) -> None:
+    """Remove a user's previous password, and disconnect the clients that use it."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        admin.users.end_rotation(name, tenant=tenant)
+    typer.echo(f"user {name} has no previous password")
+
+
+@app.command("set-groups")
+def set_groups(
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    groups: Groups = None,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Replace a user's groups. Without --group, this removes all."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        user = admin.users.set_groups(name, groups or (), tenant=tenant)
+    typer.echo(f"groups of user {name}: {', '.join(user.groups) or '(none)'}")
+
+
+@app.command()
+def delete(
+    name: Name, tenant: Tenant = "", cluster: Cluster = False, url: ServiceUrl = DEFAULT_URL
+) -> None:
+    """Delete a user, and disconnect its clients."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        admin.users.delete(name, tenant=tenant)
+    typer.echo(f"deleted user {name}")
+
+
+@app.command("import")
+def import_users(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="File with the users.")],
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    groups: Groups = None,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Import a users file, Mosquitto's password file or RabbitMQ's definitions.
+
+    Existing users are not changed. If a user is invalid, the others are imported, and the
+    command fails.
+    """
+    tenant, users, groups = _owner(tenant, cluster), users_in(file), groups or []
+    existing = invalid = 0
+    with administration(url) as admin:
+        for one in users:
+            try:
+                if one.password_hash:
+                    admin.users.create_from_hash(
+                        one.name, one.password_hash, tenant=tenant, groups=groups
+                    )
+                elif one.password:
+                    admin.users.create(one.name, one.password, tenant=tenant, groups=groups)
+                else:
+                    raise InvalidArgument("it has no password")
+            except ResourceExists:
+                existing += 1
+            except InvalidArgument as error:
+                invalid += 1
+                typer.echo(f"cannot import user {one.name!r}: {error}", err=True)
+    typer.echo(f"imported: {len(users) - existing - invalid:,}; already existed: {existing:,}")
+    if invalid:
+        raise InvalidArgument(
+            f"invalid users: {invalid:,}; correct them, and import the file again"
+        )
+
+
+def _owner(tenant: str, cluster: bool) -> str:
+    if bool(tenant) == cluster:
+        raise InvalidArgument("give either --tenant TENANT or --cluster")
+    return tenant
+
+
+def _password(file: Path | None) -> str:
+    return read_password() if file is None else text_of(file).rstrip("\r\n")
