@@ -26,4 +26,5 @@ The sessions:
 - `groups`, `consumers`: the members of classic groups, and of those that the coordinator assigns.
 - `commits`: the offsets of groups.
 - `transactions`: producer ids, and the transactions of producers.
+- `users`: describes and changes the SCRAM credentials of users.
 """

@@ -21,6 +21,7 @@ from broker.protocols.kafka.messages import (
     maintenance,
     records,
     topics,
+    users,
 )
 from broker.protocols.kafka.messages import transactions as txn
 from magnetar.errors import InvalidFrame
@@ -88,6 +89,23 @@ APIS: Final = {
             maintenance.ListPartitionReassignmentsResponse,
         ),
         Api(47, 0, 0, NEVER, commits.OffsetDeleteRequest, commits.OffsetDeleteResponse),
+        Api(48, 0, 1, 1, users.DescribeClientQuotasRequest, users.DescribeClientQuotasResponse),
+        Api(
+            50,
+            0,
+            0,
+            0,
+            users.DescribeUserScramCredentialsRequest,
+            users.DescribeUserScramCredentialsResponse,
+        ),
+        Api(
+            51,
+            0,
+            0,
+            0,
+            users.AlterUserScramCredentialsRequest,
+            users.AlterUserScramCredentialsResponse,
+        ),
         Api(65, 0, 0, 0, txn.DescribeTransactionsRequest, txn.DescribeTransactionsResponse),
         Api(66, 0, 1, 0, txn.ListTransactionsRequest, txn.ListTransactionsResponse),
         Api(

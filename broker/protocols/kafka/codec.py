@@ -53,6 +53,7 @@ Int8 = Annotated[int, Fixed("b")]
 Int16 = Annotated[int, Fixed("h")]
 Int32 = Annotated[int, Fixed("i")]
 Int64 = Annotated[int, Fixed("q")]
+Float64 = Annotated[float, Fixed("d")]
 Uuid = Annotated[bytes, Fixed("16s")]
 Records = bytes | memoryview | None
 """Bytes that are decoded without a copy."""

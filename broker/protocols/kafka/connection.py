@@ -30,11 +30,13 @@ from broker.protocols.kafka.messages import (
     maintenance,
     records,
     topics,
+    users,
 )
 from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Producers
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
+from broker.protocols.kafka.users import Users, describe_quotas
 from broker.protocols.tcp_port import (
     OpenConnection,
     ReadBuffer,
@@ -254,7 +256,7 @@ async def _api_versions(_request: cluster.ApiVersionsRequest) -> cluster.ApiVers
 def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, Handle]:
     brokers, fetches, administration = Cluster(client), Fetches(client), Topics(client)
     members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
-    transactions = Transactions(client)
+    transactions, credentials = Transactions(client), Users(client)
     return {
         cluster.ApiVersionsRequest: _api_versions,
         cluster.SaslHandshakeRequest: login.handshake,
@@ -289,6 +291,9 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
         commits.OffsetCommitRequest: offsets.commit,
         commits.OffsetFetchRequest: offsets.fetch,
         commits.OffsetDeleteRequest: offsets.delete,
+        users.DescribeClientQuotasRequest: describe_quotas,
+        users.DescribeUserScramCredentialsRequest: credentials.describe,
+        users.AlterUserScramCredentialsRequest: credentials.alter,
         txn.AddPartitionsToTxnRequest: transactions.add_partitions,
         txn.AddOffsetsToTxnRequest: transactions.add_offsets,
         txn.TxnOffsetCommitRequest: offsets.commit_in_transaction,

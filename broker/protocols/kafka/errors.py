@@ -75,6 +75,9 @@ class Code(IntEnum):
     INVALID_RECORD = 87
     UNSTABLE_OFFSET_COMMIT = 88
     PRODUCER_FENCED = 90
+    RESOURCE_NOT_FOUND = 91
+    DUPLICATE_RESOURCE = 92
+    UNACCEPTABLE_CREDENTIAL = 93
     UNKNOWN_TOPIC_ID = 100
     TRANSACTIONAL_ID_NOT_FOUND = 105
     FENCED_MEMBER_EPOCH = 110
@@ -166,6 +169,13 @@ TRANSACTIONS: Final[Codes] = {
     errors.TransactionAborted: Code.PRODUCER_FENCED,
     StillEnding: Code.CONCURRENT_TRANSACTIONS,
     UnknownProducer: Code.INVALID_PRODUCER_ID_MAPPING,
+}
+USERS: Final[Codes] = {
+    NotPermitted: Code.CLUSTER_AUTHORIZATION_FAILED,
+    errors.InvalidArgument: Code.UNACCEPTABLE_CREDENTIAL,
+    errors.NotSupported: Code.UNSUPPORTED_VERSION,
+    errors.ResourceNotFound: Code.RESOURCE_NOT_FOUND,
+    Exception: Code.REQUEST_TIMED_OUT,
 }
 _PROBLEMS: Final = {
     Problem.INVALID_NAME: Code.INVALID_GROUP_ID,

@@ -1,5 +1,5 @@
 """The requests and responses, for the versions in `broker.protocols.kafka.apis`.
 
-- `cluster`, `records`, `topics`, `groups`, `consumers`, `commits`, `transactions`: the messages by
-  subject.
+- `cluster`, `records`, `topics`, `groups`, `consumers`, `commits`, `transactions`, `users`: the
+  messages by subject.
 """
