@@ -1,3 +1,5 @@
+import java.io.FileReader;
+import java.io.IOException;
 import java.util.List;
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -5,10 +7,16 @@ import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThreadExceptionResponse;
 
-/** Counts the words of the topic "lines" into "counts". Arguments: servers, state folder. */
+/**
+ * Counts the words of the topic "lines" into "counts".
+ * Arguments: servers, state folder, and optionally a file of more settings.
+ */
 public class WordCount {
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws IOException {
         Properties settings = new Properties();
+        if (arguments.length > 2) {
+            settings.load(new FileReader(arguments[2]));
+        }
         settings.put("application.id", "word-count");
         settings.put("bootstrap.servers", arguments[0]);
         settings.put("state.dir", arguments[1]);
