@@ -307,7 +307,7 @@ async def test_pulsars_rest_paths(node, client):
 @pytest.mark.extended
 def test_a_broker_starts_without_the_schema_libraries():
     program = (
-        "import sys, broker.node, server.parts, broker.http.rest.routes;"
+        "import sys, broker.node, server.parts, broker.protocols.http.rest.routes;"
         "print({'avro', 'fastavro', 'jsonschema'} & {*sys.modules})"
     )
 
