@@ -8,13 +8,14 @@ from collections.abc import Callable
 from typing import Protocol
 
 from broker.protocols.handler import HandlerContext, HandlerCounters
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
 from magnetar.runtime.tls import Tls
 from magnetar.runtime.tls_server import TlsServer
 
 CLOSE_POLL_S = 0.01
+ACCEPT_PAUSE_S = 0.001
 
 
 def peer_of(transport: asyncio.BaseTransport) -> Address:
@@ -142,9 +143,14 @@ class TcpHandler(ABC):
             self._servers.append(await loop.create_server(connection, sock=one, backlog=BACKLOG))
 
     async def close(self, grace_s: float | None) -> None:
+        if self._servers and self._clock is not None:
+            # asyncio leaks a socket that it has accepted but not yet given to a transport. Right
+            # after a timer there is no such socket.
+            await self._clock.sleep(ACCEPT_PAUSE_S)
         for one in (*self._servers, *self._sockets):
             one.close()
         self._servers, self._sockets = [], []
+        await yield_to_loop()  # the newest connections add themselves to `connections`
         if grace_s is not None and (clock := self._clock) is not None:
             deadline_s = clock.monotonic_s() + grace_s
             for connection in [*self.connections]:
