@@ -75,7 +75,7 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     **_each(
         None,
         "tenants.get namespaces.list namespaces.get namespaces.create namespaces.update"
-        " permissions.list permissions.set acls.list acls.set",
+        " permissions.list permissions.set acls.list acls.set users.list users.set",
     ),
 }
 """Each operation that a tenant can permit. ACLs neither allow nor deny one that maps to None."""
