@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
 from broker.access.filtered_watches import FilteredWatch, FilteredWatches
@@ -150,7 +151,7 @@ class Broker:
         """
         name = await self._authorize(principal, LOOKUP, topic)
         if create and not must_exist:
-            await self._authorize_creation(principal, name)
+            await self.authorize_creation(principal, name)
         return await self._locator.lookup(
             name, unreachable_address, create=create, must_exist=must_exist, load=load
         )
@@ -412,17 +413,13 @@ class Broker:
         self._membership.check_serving()
         await self.permit(principal, operation, Resource.of(name, subscription))
         if operation in (PRODUCE, CONSUME):
-            await self._authorize_creation(principal, name)
+            await self.authorize_creation(principal, name)
         return name
 
-    async def _authorize_creation(self, principal: Principal, name: TopicName) -> None:
+    async def authorize_creation(self, principal: Principal, name: TopicName) -> None:
         """Refuse a request that would create a persistent topic that the caller may not create."""
-
-        async def is_missing() -> bool:
-            is_created = (await self.resolver.resolve(name)).auto_create_topics
-            return is_created and await self.catalog.find(name.base) is None
-
         if name.persistent and self.access.on:
+            is_missing = partial(self.catalog.would_create, name)
             await self.access.check_auto_creation(principal, Resource.of(name), is_missing)
 
     async def _authorize_consumer(

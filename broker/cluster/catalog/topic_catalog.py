@@ -91,6 +91,11 @@ class TopicCatalog:
             await self._create(name, partitions, {})
         return await self._existing(name)
 
+    async def would_create(self, name: TopicName) -> bool:
+        """Return whether a persistent topic is missing, and would be created on first use."""
+        is_created = (await self._resolver.resolve(name)).auto_create_topics
+        return is_created and await self.find(name.base) is None
+
     async def partitions_of(self, name: TopicName) -> int:
         """Return the number of partitions, which is 0 for a plain or non-persistent topic.
 

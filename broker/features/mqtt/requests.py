@@ -74,6 +74,10 @@ class MqttRequests:
             )
             access.refusals.add(principal, LOOKUP, whole, str(error), True)
             raise error
+        if topic.persistent and access.on:  # a grant on a filter also allows creating the topic
+            creating = next((one for _, one in used if one.is_mqtt_filter), whole)
+            is_missing = partial(self._context.catalog.would_create, topic)
+            await access.check_auto_creation(principal, creating, is_missing)
         for operation, resource in used:
             self._context.reauthorizer.add(principal, operation, resource, connection)
         return rights

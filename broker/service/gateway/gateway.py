@@ -174,6 +174,7 @@ class GatewayRequest:
         assert self._operation == PRODUCE
         if standby := await self._broker.standby(self._topic.full):
             raise NotOwner(f"{self._topic.full}: {standby}")
+        await self._broker.authorize_creation(self._principal, self._topic)
         policies = await self._broker.resolver.resolve(self._topic)
         return await self._gateway.producers.publish(self._topic, policies, request)
 

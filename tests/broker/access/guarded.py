@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import Any
 
 import aiohttp
 
+from broker.access.rules import Resource
+from broker.api.requests import Principal
 from broker.node import BrokerNode
 from broker.settings import AccessSettings, AuthenticationLimits
 from magnetar import AuthenticationToken, Client
@@ -48,3 +51,11 @@ async def get(node: BrokerNode, path: str, authorization: str = "") -> tuple[int
     async with aiohttp.request("GET", f"http://{node.admin_address}{path}", headers=headers) as got:
         assert ("WWW-Authenticate" in got.headers) == (got.status == 401)
         return got.status, await got.text(errors="replace")
+
+
+async def until_allowed(node, role: str, operation: str, topic: str) -> None:
+    """Wait until a broker has seen a new permission."""
+    caller, resource = Principal("peer", role), Resource.named(topic=topic)
+    async with asyncio.timeout(30):
+        while not await node.broker.access.allows(caller, operation, resource):
+            await asyncio.sleep(0.01)

@@ -9,11 +9,13 @@ import time
 import pytest
 from typer.testing import CliRunner
 
+from broker.access.rules import PRODUCE
+from magnetar.admin.acl_values import Acl
 from magnetar.cli.app import app as cli
 from magnetar.errors import Unauthorized
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
+from tests.broker.access.guarded import KEY, QUICK, access, client, prepare, until_allowed
 from tests.broker.protocols.amqp.test_access import token
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, connected
 from tests.certificates import Authority
@@ -151,3 +153,17 @@ async def test_a_client_certificate_logs_in_over_tls(made, tmp_path):
         await one.subscribe("a")
         await one.publish("a", b"1")
         assert await one.payloads() == [b"1"]
+
+
+async def test_an_acl_to_write_does_not_create_the_topic_but_a_grant_on_a_filter_does(node):
+    async with client(node, "boss") as boss:
+        await boss.admin.acls.create("shop/sales", [Acl("User:svc", "write", "topic", "mqtt")])
+    await until_allowed(node, "svc", PRODUCE, TOPIC)
+    with pytest.raises(Closed) as refused:
+        async with as_role(node, "svc"):
+            pass
+    assert refused.value.reason in (5, 0x87)
+    assert not len(node.broker.registry)
+
+    async with as_role(node, "device", "a"), as_role(node, "svc", "b"):
+        pass

@@ -7,9 +7,11 @@ import time
 
 import pytest
 
+from broker.access.rules import PRODUCE
 from magnetar import AuthenticationToken
+from magnetar.admin.acl_values import Acl
 from magnetar.errors import TopicNotFound
-from tests.broker.access.guarded import KEY, SECRET, access, bearer
+from tests.broker.access.guarded import KEY, SECRET, access, bearer, until_allowed
 from tests.broker.service.gateway.world import TOPIC, pair, refused, until, waiting_pulls
 
 
@@ -81,3 +83,14 @@ async def test_a_long_poll_ends_with_its_token(two):
     poll = two.far.acting_as(f"Bearer {token}", TOPIC).receive(wait_ms=60_000)
 
     await refused(poll, "UNAUTHENTICATED", "expired")
+
+
+async def test_an_acl_to_write_does_not_create_a_topic(two):
+    new = "persistent://public/default/new"
+    await two.admin.acls.create("public/default", [Acl("User:svc", "write", "topic", "*")])
+    await until_allowed(two.far.node, "svc", PRODUCE, new)
+    await two.far.acting_as(bearer("svc"), TOPIC).publish(b"job")
+
+    await refused(two.far.acting_as(bearer("svc"), new).publish(b""), "PERMISSION_DENIED", "create")
+    with pytest.raises(TopicNotFound):
+        await two.admin.topics.stats(new)
