@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from itertools import takewhile
 from random import Random, SystemRandom
 from typing import Final
 
@@ -199,7 +200,8 @@ class UserAdministration:
             if not record.verifiers(mechanism):
                 raise ResourceNotFound(f"user {quoted(name)} has no password for {mechanism}")
             left = (replace(one, verifiers=_others(one, mechanism)) for one in record.passwords)
-            return replace(record, passwords=tuple(one for one in left if one != Password()))
+            # The previous password must not become the current one.
+            return replace(record, passwords=tuple(takewhile(lambda one: one != Password(), left)))
 
         return await self._change(tenant, name, change)
 

@@ -64,6 +64,13 @@ async def test_one_mechanism_is_set_and_deleted(users) -> None:
         await users.set_verifier("shop", "alice", derive_verifier(SCRAM_SHA_256, 1, b"s", "pw"))
 
 
+async def test_deleting_the_last_verifier_also_ends_a_previous_imported_hash(users) -> None:
+    await users.create("shop", "alice", "", imported_hash=f"$rabbitmq${'A' * 48}")
+    await users.set_password("shop", "alice", "new", keep_previous=True)
+    await users.delete_verifier("shop", "alice", SCRAM_SHA_256)
+    assert not (await users.delete_verifier("shop", "alice", SCRAM_SHA_512)).passwords
+
+
 @pytest.mark.parametrize("name", ["", "a/b", "ldap:root", "a\n", " a", "a*", "x" * 257, "\ud800"])
 async def test_invalid_names_are_refused(users, name) -> None:
     with pytest.raises(InvalidArgument):
