@@ -277,7 +277,13 @@ class BrokerNode:
         for handler in self._handlers:
             await handler.serve(handler_context)
         await self.broker.start(
-            Sharing(self._store, self.broker.peers, self._peer_links.transport, self._clock),
+            Sharing(
+                self._store,
+                self.broker.peers,
+                self._peer_links.transport,
+                self._clock,
+                self.broker.parts.site.level,
+            ),
             resume_deletion,
         )
         self.broker.start_monitoring()

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
@@ -25,6 +25,7 @@ from magnetar.topic import TopicName, check_name
 from metadata import paths
 from metadata.cas import create_settled, put_settled
 from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
+from metadata.levels import ACLS
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant
@@ -68,10 +69,12 @@ class Stamped(NamedTuple):
 class SharedSettings:
     """Merges this cluster's settings with a peer cluster's settings.
 
-    Each `name` argument is a tenant, a tenant/namespace, or a full topic name.
+    Each `name` argument is a tenant, a tenant/namespace, or a full topic name. `level` returns the
+    newest format version that all brokers can read.
     """
 
-    def __init__(self, store: MetadataStore, clock: Clock) -> None:
+    def __init__(self, store: MetadataStore, clock: Clock, level: Callable[[], int]) -> None:
+        self._level = level
         self._store = store
         self._marks = DeletionMarks(store)
         self._clock = clock
@@ -101,6 +104,8 @@ class SharedSettings:
         if dropped := {one for one in shared if one.key.startswith(_ACL) and one.value == "null"}:
             shared = [one for one in shared if one not in dropped]
             _log.warning("%s: cluster %s ignores the ACLs; upgrade it", name, min(dropped).cluster)
+        if self._level() < ACLS:  # an older broker's merge would later count as their deletion
+            shared = [one for one in shared if not one.key.startswith(_ACL)]
 
         async def attempt() -> list[Stamped]:
             record, version = await self._read(path, empty if create else None)

@@ -56,8 +56,9 @@ class Sharing:
         directory: PeerDirectory,
         transport: Callable[[str], Transport],
         clock: Clock,
+        level: Callable[[], int],
     ) -> None:
-        self.settings = SharedSettings(store, clock)
+        self.settings = SharedSettings(store, clock, level)
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)

@@ -10,6 +10,7 @@ import pytest
 from magnetar.errors import InvalidArgument, InvalidFrame
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
+from metadata.levels import LEVEL
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import SharedSettings, Stamped
 
@@ -19,10 +20,11 @@ class Cluster:
         self.name, self.store = name, EmbeddedStore.open(None)
         self.session = self.store.open_session()
         self.clock = SimpleNamespace(wall_ms=lambda: now_ms)
+        self.level = LEVEL
         self.tenants = TenantAdministration(self.session)
 
     async def merge(self, theirs=()):
-        return await SharedSettings(self.session, self.clock).merge(
+        return await SharedSettings(self.session, self.clock, lambda: self.level).merge(
             self.name, "public/default", theirs
         )
 

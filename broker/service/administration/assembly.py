@@ -116,7 +116,7 @@ def administration_of(
         clock=clock,
     )
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
-    sharing = Sharing(store, broker.peers, links.transport, clock)
+    sharing = Sharing(store, broker.peers, links.transport, clock, broker.parts.site.level)
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
     api = AdministrationApi(

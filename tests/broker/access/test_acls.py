@@ -196,3 +196,13 @@ async def test_peers_share_each_acl_and_an_older_release_deletes_none(clusters, 
 
     assert await here.list("public/default", AclFilter()) == (SECRET,)
     assert "ignores the ACLs" in caplog.text
+
+
+async def test_a_cluster_takes_the_acls_of_a_peer_only_after_its_upgrade(clusters):
+    first, second, _ = clusters
+    here, there = (AclAdministration(one.session, lambda: ACLS) for one in (first, second))
+    await here.create("public/default", [SECRET])
+    for second.level, taken in ((ACLS - 1, ()), (ACLS, (SECRET,))):
+        await first.exchange(second)
+        assert await there.list("public/default", AclFilter()) == taken
+        assert await here.list("public/default", AclFilter()) == (SECRET,)

@@ -15,6 +15,7 @@ from broker.topic.topic import Topic
 from magnetar import Client, Message, MessageId
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.runtime.clock import SystemClock
+from metadata.levels import LEVEL
 from tenants.policies import PolicyValue
 from tenants.shared_settings import SharedSettings
 from tests.broker.machine import Machine, machine
@@ -123,6 +124,8 @@ async def clusters(*names: str, **policies: PolicyValue) -> AsyncIterator[list[C
             await one.set(**{"replication_clusters": ",".join(names), **policies})
             # Stamped now, or a round could date these policies after a change that the test makes.
             session = one.machine.store.open_session()
-            await SharedSettings(session, SystemClock()).merge(one.name, "public/default")
+            await SharedSettings(session, SystemClock(), lambda: LEVEL).merge(
+                one.name, "public/default"
+            )
             await session.close()
         yield made
