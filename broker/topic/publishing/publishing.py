@@ -156,7 +156,7 @@ class Publishing:
         self._counters = counters
         self.producers: dict[str, ProducerSession] = {}
         self.clients: set[object] = set()
-        """The clients that publish through a producer of a broker, such as MQTT's."""
+        """The clients that publish through one of a broker's own producers."""
         self.layout = NEVER_RESIZED
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0

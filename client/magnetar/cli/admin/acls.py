@@ -53,7 +53,7 @@ def create(
     host: Annotated[str, typer.Option(help="IP address of the clients, or * for all.")] = "*",
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Allow or deny operations on a topic, a group or a transactional id.
+    """Allow or deny operations on a topic, group or transactional id.
 
     \b
     magnetar admin acls create shop/orders User:billing read group billing- --prefixed

@@ -87,7 +87,7 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a user's groups and SCRAM mechanisms, and whether it has a previous password."""
+    """Show a user's groups, mechanisms and state of rotation."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         user = admin.users.get(name, tenant=tenant)
@@ -126,7 +126,7 @@ def set_password(
 def end_rotation(
     name: Name, tenant: Tenant = "", cluster: Cluster = False, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Remove a user's previous password, and disconnect the clients that use it."""
+    """Remove the previous password, and disconnect its clients."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         admin.users.end_rotation(name, tenant=tenant)
@@ -167,7 +167,7 @@ def import_users(
     groups: Groups = None,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Import a users file, Mosquitto's password file or RabbitMQ's definitions.
+    """Import users from a users file, Mosquitto or RabbitMQ.
 
     Existing users are not changed. If a user is invalid, the others are imported, and the
     command fails.
