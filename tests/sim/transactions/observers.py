@@ -11,6 +11,8 @@ from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
 from broker.service.administration.search.values import SearchPosition, SearchQuery
+from broker.topic.state.replication_state import VALUE
+from magnetar.entry import parse_prefix
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
@@ -81,7 +83,7 @@ class Scanner(Client):
             self.history.scanned(Scan(f"a {way}", topic, values, is_compacted, is_final))
 
 
-async def _read(topic: str, is_compacted: bool, there) -> list[tuple[str, int]]:
+async def _read(topic: str, is_compacted: bool, there) -> list[tuple[str, int | None]]:
     inbox, found, at = asyncio.Queue(), [], (-1, -1)
     request = replace(READER, topic=topic, read_compacted=is_compacted)
     session = await there.broker.open_consumer(SYSTEM, request, inbox.put_nowait, inbox.put_nowait)
@@ -91,7 +93,13 @@ async def _read(topic: str, is_compacted: bool, there) -> list[tuple[str, int]]:
         while last is not None and at < (last.ledger_id, last.entry_id):
             if isinstance(deliveries := await inbox.get(), MagnetarError):
                 raise deliveries
-            found += [one[:2] for delivery in deliveries for one in messages_of(delivery)]
+            for delivery in deliveries:
+                # A value that retention has deleted may return from the peer at a new offset.
+                origin = parse_prefix(delivery.entry)[0].origin
+                has_returned = origin is not None and origin.entry_id == VALUE
+                found += [
+                    (x.value, None if has_returned else x.offset) for x in messages_of(delivery)
+                ]
             at = deliveries[-1][:2]
         return found
     finally:
