@@ -260,6 +260,8 @@ class BrokerNode:
             on_replaced=self._on_replaced,
         )
         self.broker = Broker(context)
+        await self.broker.tenant_limits.refresh()
+        self.broker.spawn(self.broker.tenant_limits.run(), "tenant limits")
         administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )

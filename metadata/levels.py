@@ -89,6 +89,8 @@ STORED_USERS: Final = 13
 """The format version that adds the users that are stored in the cluster."""
 ACLS: Final = 13
 """The format version from which namespaces store ACLs, and brokers obey them."""
+TENANT_LIMITS: Final = 13
+"""The format version from which tenants store limits, and brokers obey them."""
 RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
 LEVEL: Final = 13

@@ -9,7 +9,7 @@
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
     /policies/topics/TENANT/NAMESPACE/BB/TOPIC  policies of one topic
-    /tenants/TENANT/NAMESPACE                   tenants; namespaces with their grants and ACLs
+    /tenants/TENANT/NAMESPACE                   tenants with limits; namespaces with grants and ACLs
     /topics/TENANT/NAMESPACE/BB/TOPIC           a topic: owner, ledgers, state ledgers; or a
                                                 partitioned topic: its number of partitions
     /partitioned/TENANT/NAMESPACE/BB/TOPIC      the index of partitioned topics

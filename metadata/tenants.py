@@ -26,6 +26,8 @@ class TenantRecord:
     allowed_clusters: tuple[str, ...] = ()
     properties: tuple[tuple[str, str], ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    limits: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """The limits that are set, by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +75,7 @@ def encode_tenant(record: TenantRecord) -> bytes:
             "admin_roles": [*record.admin_roles],
             "allowed_clusters": [*record.allowed_clusters],
             "properties": dict(record.properties),
+            **({"limits": {**record.limits}} if record.limits else {}),
         },
         record.unknown_fields,
     )
@@ -84,12 +87,16 @@ def decode_tenant(value: bytes) -> TenantRecord:
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
     reader = RecordReader("tenant", value)
+    limits = reader.mapping("limits")
+    if not all(type(one) is int and one >= 0 for one in limits.values()):
+        raise reader.malformed("limits")
     return TenantRecord(
         reader.text("name"),
         reader.texts("admin_roles"),
         reader.texts("allowed_clusters"),
         reader.properties(),
         reader.rest(),
+        limits,
     )
 
 

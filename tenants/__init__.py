@@ -8,6 +8,7 @@ Modules, in reading order:
 - `resolver`: combines cluster, namespace and topic policies into a topic's effective policies
 - `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies
+- `tenant_limits`: changes and caches the limits of whole tenants
 - `permissions`: grants and revokes permissions
 - `acls`: creates, lists and deletes ACLs
 - `acl_index`: finds the ACLs that apply to a request

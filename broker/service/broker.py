@@ -99,6 +99,7 @@ class Broker:
         """
         self.directory = parts.directory
         self.catalog = parts.catalog
+        self.tenant_limits = parts.tenant_limits
         self.internal_topics = parts.internal_topics
         self.schemas = parts.schemas
         self.registry = parts.registry

@@ -84,6 +84,7 @@ from metadata.deletion_marks import DeletionMarks
 from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
 from metadata.topics import TopicRepository
+from tenants.tenant_limits import TenantLimitsCache
 
 _log = logging.getLogger(__name__)
 
@@ -107,6 +108,7 @@ class BrokerParts:
     def _build_metadata_views(self, context: BrokerContext) -> None:
         store, clock, limits = context.store, context.clock, context.settings.limits
         self.reauthorizer = Reauthorizer(context.access, clock)
+        self.tenant_limits = TenantLimitsCache(store, clock)
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
         self.catalog = TopicCatalog(store, context.resolver, clock)
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)

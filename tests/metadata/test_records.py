@@ -211,6 +211,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         TenantRecord("acme", ("admin", "ops"), ("eu",), (("plan", "gold"),)),
         encode_tenant, decode_tenant,
     ),
+    "tenant_limits": (
+        TenantRecord("acme", limits={"max_topics": 50, "max_storage_bytes": 1 << 40}),
+        encode_tenant, decode_tenant,
+    ),
     "namespace": (
         NamespaceRecord("acme", "billing", {"retention_minutes": 60, "quorums": [3, 3, 2]}),
         encode_namespace, decode_namespace,

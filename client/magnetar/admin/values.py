@@ -29,6 +29,31 @@ class TenantInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class TenantLimits:
+    """The limits of a whole tenant in one cluster. The value 0 means no limit.
+
+    Attributes:
+        publish_rate_messages: The messages per second that all its topics accept together.
+        publish_rate_bytes: The same in bytes.
+        dispatch_rate_messages: The messages per second that all its topics deliver together.
+        dispatch_rate_bytes: The same in bytes.
+        max_storage_bytes: The size of all its topics, counting one copy of each message.
+        max_topics: The number of its topics and queues, counting each partition.
+        max_connections: The number of its connections.
+        max_users: The number of its stored users.
+    """
+
+    publish_rate_messages: int = 0
+    publish_rate_bytes: int = 0
+    dispatch_rate_messages: int = 0
+    dispatch_rate_bytes: int = 0
+    max_storage_bytes: int = 0
+    max_topics: int = 0
+    max_connections: int = 0
+    max_users: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class NamespaceInfo:
     """A namespace.
 
