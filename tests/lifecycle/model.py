@@ -158,6 +158,15 @@ class Fleet:
 
 
 @dataclass
+class Account:
+    """The stored user of one site, which is not replicated."""
+
+    passwords: list[str]
+    """The valid passwords, the current one first."""
+    is_in_group: bool = True
+
+
+@dataclass
 class Model:
     retains: bool
     """Whether the namespace keeps acknowledged messages for ever."""
@@ -171,6 +180,8 @@ class Model:
     """The lowest `max_deliveries` that subscriptions of a name ever had."""
     dead_letters: dict[tuple[str, str], set[int]] = field(default_factory=dict)
     """The dead letters that were seen and not yet redriven, by site and dead-letter topic."""
+    audited: set[str] = field(default_factory=set)
+    """The names of the topics that an ACL allows the stored user's group to read."""
 
     @property
     def subscriptions(self) -> list[Subscription]:

@@ -21,6 +21,7 @@ from tests.lifecycle.steps.replication import turn_replication_on
 from tests.lifecycle.steps.restoring import back_up
 from tests.lifecycle.steps.retaining import create_log
 from tests.lifecycle.steps.topics import create_topic
+from tests.lifecycle.steps.users import check_access
 from tests.lifecycle.verdict import TIMEOUT_S, Violation
 from tests.lifecycle.world import LOGS, SUBSCRIPTIONS, TOPICS, Shape, World
 
@@ -134,6 +135,7 @@ async def _check(world: World) -> None:
     await check_readable(world)
     await check_queues(world)
     await check_displays(world)
+    await check_access(world)
 
 
 async def _finish(world: World) -> None:

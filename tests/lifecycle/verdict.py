@@ -12,6 +12,7 @@ TWICE = "an id or an offset names two messages"
 REFUSAL = "a refused call changed something"
 SEND = "a failed send was hidden"
 FALSE_FAILURE = "a healthy message was counted as failed"
+ACCESS = "a login or a permission differs from what was set"
 MANUAL = "the manual is contradicted"
 """The rule for any other documented behaviour that a step relies on."""
 

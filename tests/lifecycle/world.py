@@ -16,6 +16,7 @@ from magnetar.sending.ticket import Ticket
 from tests.lifecycle.followers import Follower, Sighting, number_of
 from tests.lifecycle.model import (
     BY_PATTERN,
+    Account,
     Filter,
     Fleet,
     Model,
@@ -76,6 +77,7 @@ class Backup:
     active: Site
     topology: Topology | None
     fleet: Fleet | None
+    account: Account | None
 
 
 class World:
@@ -96,6 +98,9 @@ class World:
         self.model = Model(shape.retains)
         self.topologies: dict[Site, Topology] = {}
         self.fleets: dict[Site, Fleet] = {}
+        self.accounts: dict[Site, Account] = {}
+        self.passwords: dict[Site, list[str]] = {site: [] for site in self.sites}
+        """All passwords that were ever set. A restore does not reset them."""
         self.workers: list[Worker] = []
         self.followers: list[Follower] = []
         self.queue_workers: dict[tuple[Site, str], QueueWorker] = {}

@@ -23,6 +23,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     schemas,
     topics,
     transactions,
+    users,
 )
 from tests.lifecycle.steps.registry import STEPS, Step
 

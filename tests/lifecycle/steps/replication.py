@@ -153,7 +153,7 @@ async def _change_roles(world: World, active: Site) -> None:
 
 
 async def until_settings_agree(world: World) -> None:
-    """Wait until both sites have the same policies and grants."""
+    """Wait until both sites have the same policies, grants and ACLs."""
 
     async def agree() -> bool:
         try:
@@ -161,6 +161,7 @@ async def until_settings_agree(world: World) -> None:
                 (
                     await site.admin.policies.get(namespace=NAMESPACE),
                     set(await site.admin.permissions.list(namespace=NAMESPACE)),
+                    await site.admin.acls.list(NAMESPACE),
                 )
                 for site in world.sites
             ]
@@ -168,4 +169,4 @@ async def until_settings_agree(world: World) -> None:
             return False
         return east == west
 
-    await until(agree, "both sites have the same policies and grants")
+    await until(agree, "both sites have the same policies, grants and ACLs")

@@ -32,8 +32,8 @@ async def back_up(world: World, site: Site) -> None:
     await check_displays(world)  # the backup must not owe what a display has acknowledged
     await site.stop()
     model, topology = copy.deepcopy((world.model, world.topologies.get(site)))
-    fleet = copy.deepcopy(world.fleets.get(site))
-    world.backups[site] = Backup(site.data.copy(), model, world.active, topology, fleet)
+    fleet, account = copy.deepcopy((world.fleets.get(site), world.accounts.get(site)))
+    world.backups[site] = Backup(site.data.copy(), model, world.active, topology, fleet, account)
     await site.start()
 
 
@@ -143,7 +143,11 @@ async def _put_back(world: World, site: Site, backup: Backup) -> None:
         await stop_display(world, site)
     await site.stop()
     site.data = backup.data.copy()
-    for states, state in ((world.topologies, backup.topology), (world.fleets, backup.fleet)):
+    for states, state in (
+        (world.topologies, backup.topology),
+        (world.fleets, backup.fleet),
+        (world.accounts, backup.account),
+    ):
         states.pop(site, None)
         if state is not None:
             states[site] = copy.deepcopy(state)
@@ -187,7 +191,7 @@ async def rebuild_standby(world: World, site: Site) -> None:
     for topic in topics(world):
         await release_delayed(world, topic)
     await _check_before_loss(world)
-    nothing = Backup(Data(), Model(world.model.retains), world.active, None, None)
+    nothing = Backup(Data(), Model(world.model.retains), world.active, None, None, None)
     world.backups.pop(site, None)
     await _put_back(world, site, nothing)
     world.names[site].clear()

@@ -1,0 +1,113 @@
+"""A stored user at each site, whose group may read the topics that ACLs name."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from broker.protocols.kafka.errors import Code
+from magnetar import AuthenticationBasic, Client, InitialPosition
+from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.errors import Unauthorized
+from tests.broker.protocols.kafka.raw import connected
+from tests.lifecycle.model import Account
+from tests.lifecycle.sites import Site, client_options
+from tests.lifecycle.steps.registry import step, topics
+from tests.lifecycle.verdict import ACCESS, eventually, require
+from tests.lifecycle.world import NAMESPACE, TOPICS, World, full
+
+TENANT, USER, GROUP = "public", "auditor", "auditors"
+
+
+def _with_user(world: World) -> list[Site]:
+    return [site for site in world.sites if site in world.accounts]
+
+
+def _new_password(world: World, site: Site) -> str:
+    world.passwords[site].append(world.new_name("password"))
+    return world.passwords[site][-1]
+
+
+@step(4, lambda world: [site for site in world.sites if site not in world.accounts])
+async def create_user(world: World, site: Site) -> None:
+    password = _new_password(world, site)
+    await site.admin.users.create(USER, password, tenant=TENANT, groups=[GROUP])
+    world.accounts[site] = Account([password])
+
+
+@step(1.5, _with_user)
+async def change_user(world: World, site: Site) -> None:
+    account, users = world.accounts[site], site.admin.users
+    change = world.random.choice(("rotate", "replace", "end rotation", "groups", "delete"))
+    world.note(change)
+    if change in ("rotate", "replace"):
+        password, keeps = _new_password(world, site), change == "rotate"
+        await users.set_password(USER, password, tenant=TENANT, keep_previous=keeps)
+        account.passwords = [password, *account.passwords[: int(keeps)]]
+    elif change == "end rotation":
+        await users.end_rotation(USER, tenant=TENANT)
+        del account.passwords[1:]
+    elif change == "groups":
+        account.is_in_group ^= True
+        await users.set_groups(USER, [GROUP] * account.is_in_group, tenant=TENANT)
+    else:
+        await users.delete(USER, tenant=TENANT)
+        del world.accounts[site]
+    await check_access(world)
+
+
+@step(2, lambda _world: TOPICS)
+async def toggle_acl(world: World, name: str) -> None:
+    """Create or delete the ACL of a topic, which need not exist."""
+    if name in world.model.audited:
+        await world.admin.acls.delete(NAMESPACE, AclFilter(f"User:{GROUP}", name=name))
+    else:
+        await world.admin.acls.create(NAMESPACE, [Acl(f"User:{GROUP}", "read", "topic", name)])
+    world.model.audited ^= {name}
+
+
+@step(1, lambda world: sorted({one.subscription for one in world.workers}))
+async def deny(world: World, role: str) -> None:
+    """Deny a role the reading that its grant allows, until all its workers get an error."""
+    await world.until_connected(world.workers)
+    denial = Acl(f"User:{role}", "read", "topic", "orders-", "prefixed", "deny")
+    await world.admin.acls.create(NAMESPACE, [denial])
+    await world.until_cut_off([worker for worker in world.workers if worker.subscription == role])
+    await world.admin.acls.delete(NAMESPACE, AclFilter(denial.principal))
+
+
+async def check_access(world: World) -> None:
+    """Check the latest passwords at every broker, and what the user may read at the active site."""
+    for site in world.sites:
+        valid = world.accounts[site].passwords if site in world.accounts else []
+        for password in dict.fromkeys((*valid, *world.passwords[site][-2:])):
+            await eventually(partial(_check_login, site, password, password in valid))
+    if account := world.accounts.get(world.active):
+        await eventually(partial(_check_reading, world, account))
+
+
+async def _check_login(site: Site, password: str, is_valid: bool) -> None:
+    for address in site.kafka_addresses:
+        async with connected(address) as client:
+            error = (await client.log_in(f"{NAMESPACE}/{USER}", password)).error
+        require(is_valid != bool(error), ACCESS, f"{password} at {site} gets error {error}")
+
+
+async def _check_reading(world: World, account: Account) -> None:
+    password = account.passwords[0]
+    options = client_options(clock=world.clock)
+    options["authentication"] = AuthenticationBasic(f"{TENANT}/{USER}", password)
+    async with (
+        Client(world.active.url, **options) as client,
+        connected(world.active.kafka_addresses[-1]) as kafka,
+    ):
+        await kafka.log_in(f"{NAMESPACE}/{USER}", password)
+        for topic in topics(world):
+            may_read = account.is_in_group and topic.name in world.model.audited
+            try:
+                await (await client.create_reader(full(topic), InitialPosition.Latest)).close()
+            except Unauthorized as error:
+                require(not may_read, ACCESS, f"{USER} cannot read {topic}: {error}")
+            else:
+                require(may_read, ACCESS, f"{USER} can read {topic}")
+            is_hidden = (await kafka.metadata(topic.name)).error == Code.TOPIC_AUTHORIZATION_FAILED
+            require(is_hidden != may_read, ACCESS, f"Kafka's port hides {topic}: {is_hidden}")
