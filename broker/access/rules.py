@@ -68,6 +68,7 @@ PEER_OPERATIONS: Final = frozenset(
         SHARE_LAYOUT,
         "topics.list",
         STATS,
+        "users.list",
     }
 )
 """The operations that a peer cluster needs to replicate a tenant and to fail over."""

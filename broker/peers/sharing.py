@@ -24,7 +24,14 @@ from metadata.deletion_marks import STAMPS, DeletionMarks
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository, TenantRepository
 from tenants.clusters import peer_of
-from tenants.shared_settings import CLUSTERS, POLICY, SharedSettings, Stamped, clusters_in
+from tenants.shared_settings import (
+    CLUSTERS,
+    POLICY,
+    SharedSettings,
+    Stamped,
+    clusters_in,
+    drops_acls,
+)
 
 INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 5
@@ -67,6 +74,7 @@ class Sharing:
         self._transport = transport
         self._clock = clock
         self._problems: dict[str, str] = {}
+        self._without_acls: set[tuple[str, str]] = set()
 
     async def run(self, is_responsible: Callable[[], bool]) -> None:
         """Exchange settings periodically while `is_responsible` returns True, until cancelled.
@@ -88,6 +96,10 @@ class Sharing:
     async def share(self, peer: str, tenant: str, namespace: str) -> None:
         """Exchange the settings of one namespace with a peer now. Raises if the exchange fails."""
         await self._exchange(peer, await self._offers(peer, tenant, namespace))
+
+    def ignores_acls(self, peer: str, namespace: str) -> bool:
+        """Return whether the last exchange showed that a peer ignores the namespace's ACLs."""
+        return (peer, namespace) in self._without_acls
 
     async def respond(self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply) -> None:
         """Merge the settings that a peer has sent, and write the merged settings to `reply`."""
@@ -209,7 +221,11 @@ class Sharing:
                 reply = await invoke(
                     self._transport(peer), "ShareSettings", request, pb.ShareSettingsReply
                 )
-                if changes := set(_read(reply.settings)).difference(ours):
+                changes = set(_read(reply.settings)).difference(ours)
+                self._without_acls.discard((peer, name))
+                if drops_acls(ours, changes):
+                    self._without_acls.add((peer, name))
+                if changes:
                     is_whole = "/" in name and not _is_for_single_topics(name, ours, peer)
                     await self.settings.merge(
                         own_name, name, sorted(changes), sender=peer if is_whole else ""

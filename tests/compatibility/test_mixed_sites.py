@@ -1,9 +1,10 @@
-"""A compacted topic at a site of this tree and a real one of release 0.3.0."""
+"""Compacted topics, users and ACLs at a site of this tree and a real one of release 0.3.0."""
 
 from __future__ import annotations
 
 import subprocess
 from contextlib import ExitStack
+from itertools import permutations
 
 import pytest
 
@@ -11,6 +12,7 @@ from demo.cluster import READY, ROOT, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
+from magnetar.admin.acl_values import Acl, AclFilter
 from tests.broker.peers.sites import eventually
 
 pytestmark = pytest.mark.slow
@@ -35,6 +37,26 @@ def urls(tmp_path):
         yield found
 
 
+async def join(clients, urls, source) -> None:
+    for name in clients:
+        await clients[name].admin.clusters.rename(name)
+    for name, other in permutations(clients):
+        await clients[name].admin.clusters.create(other, urls[other])
+    policies = {"replication_clusters": "old,new", "active_cluster": source}
+    await clients[source].admin.policies.set(policies, namespace=NAMESPACE)
+
+
+async def fail_over(client, target):
+    found = []
+
+    async def is_done() -> bool:
+        found.append(await client.admin.clusters.failover(NAMESPACE, target))
+        return not found[-1].waiting
+
+    await eventually(is_done)
+    return found[-1]
+
+
 @pytest.mark.parametrize(
     ("source", "target", "asked"),
     [("new", "old", "old"), ("new", "old", "new"), ("old", "new", "new")],
@@ -42,25 +64,33 @@ def urls(tmp_path):
 async def test_a_failover_says_that_values_may_be_missing(urls, source, target, asked):
     async with Client(urls[source]) as active, Client(urls[target]) as standby:
         clients = {source: active, target: standby}
-        for name in clients:
-            await clients[name].admin.clusters.rename(name)
-        for name, other in ((source, target), (target, source)):
-            await clients[name].admin.clusters.create(other, urls[other])
-        policies = {"replication_clusters": "old,new", "active_cluster": source}
-        await active.admin.policies.set(policies, namespace=NAMESPACE)
+        await join(clients, urls, source)
         async with await active.create_producer("prices") as producer:
             await producer.send(b"1", partition_key="apple")
         await active.admin.topics.compact("prices")
         await eventually(lambda: standby.admin.policies.get(namespace=NAMESPACE))
-        found = []
 
-        async def is_done() -> bool:
-            found.append(await clients[asked].admin.clusters.failover(NAMESPACE, target))
-            return not found[-1].waiting
+        [gap] = (await fail_over(clients[asked], target)).gaps
 
-        await eventually(is_done)
-
-        [gap] = found[-1].gaps
         assert f"{target} may lack compacted values" in gap
         async with await standby.create_table_view("prices") as prices:
             assert dict(prices) == {"apple": b"1"}
+
+
+async def test_a_failover_says_that_the_older_site_lacks_users_and_acls(urls):
+    async with Client(urls["new"]) as new, Client(urls["old"]) as old:
+        await join({"new": new, "old": old}, urls, "new")
+        denial = Acl("User:alice", "all", "topic", "salaries", permission="deny")
+        await new.admin.acls.create(NAMESPACE, [denial])
+        await new.admin.users.create("alice", "a password", tenant="public")
+
+        acls, users = (await fail_over(new, "old")).warnings
+
+        assert "old ignores the ACLs of public/default" in acls
+        assert "old lacks 1 of the users that public has in new, such as 'alice'" in users
+        assert (await fail_over(new, "new")).warnings == ()
+        assert await new.admin.acls.list(NAMESPACE) == (denial,)
+
+        await new.admin.acls.delete(NAMESPACE, AclFilter(principal="User:alice"))
+        await new.admin.users.delete("alice", tenant="public")
+        assert (await fail_over(new, "old")).warnings == ()

@@ -25,7 +25,7 @@ Modules, in reading order:
 - `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four
-- `failover`, `backlog_comparison`: switch a namespace's producers to another cluster
+- `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
 - `access`: revokes tokens, and lists refused requests
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore

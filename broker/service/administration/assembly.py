@@ -117,6 +117,7 @@ def administration_of(
     )
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock, broker.parts.site.level)
+    users = UserAdministration(store, broker.parts.site.level)
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
     api = AdministrationApi(
@@ -131,7 +132,7 @@ def administration_of(
         ClusterMembers(store),
         ClusterAdministration(store),
         sharing,
-        Failover(broker, tenants, topics.topics, sharing, links.transport),
+        Failover(broker, tenants, users, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
         broker.balancer,
         subscribing,
@@ -146,7 +147,7 @@ def administration_of(
         broker.transaction_router,
         ExchangeAdministration(broker.exchanges, catalog),
         RoutedHalfMessages(routing),
-        UserAdministration(store, broker.parts.site.level),
+        users,
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.peers.sharing import Sharing
+from broker.service.administration.access_comparison import AccessComparison
 from broker.service.administration.backlog_comparison import missing_backlogs
 from broker.service.administration.routed import RoutedTopics
 from broker.service.broker import Broker
@@ -29,6 +30,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
+from tenants.users import UserAdministration
 
 MAX_GAPS: Final = 100
 MAX_CONCURRENT_TOPICS: Final = 64
@@ -42,6 +44,7 @@ class Failover:
         self,
         broker: Broker,
         tenants: TenantAdministration,
+        users: UserAdministration,
         topics: RoutedTopics,
         sharing: Sharing,
         transport: Callable[[str], Transport],
@@ -53,6 +56,7 @@ class Failover:
         self._topics = topics
         self._sharing = sharing
         self._transport = transport
+        self._access = AccessComparison(broker.peers, users, sharing, transport)
 
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
         """Advance the failover, and return its status as soon as a step would need a long wait.
@@ -75,7 +79,11 @@ class Failover:
         await self._share(namespace, [target], target)
         topics = await self._statistics(target, namespace, target)
         origins = tuple(_complete_until(one, topics) for one in sources)
-        return FailoverStatus(target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind))
+        reachable = [one for one in sources if not force or one == self._peers.own_name]
+        warnings = await self._access.warnings(namespace, reachable, target)
+        return FailoverStatus(
+            target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind), tuple(warnings)
+        )
 
     async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
         """Put the clusters on standby, so that they refuse producers and replication can catch up.

@@ -539,6 +539,7 @@ class FailoverStatus:
         incomplete_subscriptions: The number of subscriptions that are missing in the active cluster
             or lack part of their backlog there. A subscription counts once per affected partition.
             These subscriptions are listed first in `gaps`.
+        warnings: Descriptions of the users and ACLs that the active cluster lacks.
     """
 
     active_cluster: str
@@ -546,6 +547,7 @@ class FailoverStatus:
     origins: tuple[OriginStats, ...] = ()
     gaps: tuple[str, ...] = ()
     incomplete_subscriptions: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

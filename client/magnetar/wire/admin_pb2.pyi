@@ -315,6 +315,7 @@ class FailoverStatus(_message.Message):
     ORIGINS_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     INCOMPLETE_SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     active_cluster: _builtins.str
     waiting: _builtins.str
     """The reason why the failover is not finished. Empty once it is."""
@@ -325,6 +326,10 @@ class FailoverStatus(_message.Message):
     def gaps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Up to 100 descriptions of data that could not be replicated."""
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Users and ACLs that the active cluster lacks."""
+
     def __init__(
         self,
         *,
@@ -333,10 +338,11 @@ class FailoverStatus(_message.Message):
         origins: _abc.Iterable[Global___OriginStats] | None = ...,
         gaps: _abc.Iterable[_builtins.str] | None = ...,
         incomplete_subscriptions: _builtins.int = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "gaps", b"gaps", "incomplete_subscriptions", b"incomplete_subscriptions", "origins", b"origins", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_cluster", b"active_cluster", "gaps", b"gaps", "incomplete_subscriptions", b"incomplete_subscriptions", "origins", b"origins", "waiting", b"waiting", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

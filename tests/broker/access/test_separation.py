@@ -135,6 +135,21 @@ async def test_a_replication_role_is_enough_to_replicate_and_fail_over(both) -> 
     assert "bank" not in await west.admin.tenants.list()
 
 
+@pytest.mark.parametrize("asked", [0, 1])
+async def test_a_failover_warns_of_the_users_that_the_target_lacks(both, asked) -> None:
+    east, west = both
+    for site, name in ((east, "alice"), (east, "bob"), (west, "alice")):
+        await site.admin.users.create(name, "a password", tenant="shop")
+
+    async def waiting() -> str:
+        return (await both[asked].admin.clusters.failover(SALES, "west")).waiting
+
+    await eventually(waiting, "")
+
+    [warning] = (await both[asked].admin.clusters.failover(SALES, "west")).warnings
+    assert "west lacks 1 of the users that shop has in east, such as 'bob'" in warning
+
+
 async def test_a_replication_role_has_no_other_rights(both) -> None:
     _, west = both
     async with client(west.node, "peer") as peer:
@@ -144,6 +159,7 @@ async def test_a_replication_role_has_no_other_rights(both) -> None:
             lambda: peer.admin.topics.create("public/default/t"),
             lambda: peer.admin.namespaces.delete(SALES),
             lambda: peer.subscribe(ORDERS, "s"),
+            lambda: peer.admin.users.create("eve", "a password", tenant="shop"),
         ):
             with pytest.raises(Unauthorized):
                 await call()

@@ -64,6 +64,7 @@ class FailoverStep(Model):
     waiting: str
     complete_until: dict[str, int]
     gaps: list[str]
+    warnings: list[str]
 
 
 def check_own_name(call: Call) -> None:
@@ -136,6 +137,7 @@ async def _fail_over(call: Call) -> FailoverStep:
     return FailoverStep(
         waiting=status.waiting,
         gaps=[*status.gaps],
+        warnings=[*status.warnings],
         complete_until={one.cluster: one.complete_until_ms for one in status.origins},
     )
 

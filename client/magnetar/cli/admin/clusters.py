@@ -188,3 +188,5 @@ def _print_failover(namespace: str, status: FailoverStatus, *, force: bool) -> N
         )
     for gap in status.gaps:
         typer.echo(f"except: {gap}")
+    for warning in status.warnings:
+        typer.echo(f"warning: {warning}")

@@ -1,0 +1,58 @@
+"""Finds the users and ACLs that would stop working when a namespace fails over."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from shlex import quote
+
+from broker.peers.directory import PeerDirectory
+from broker.peers.sharing import Sharing
+from magnetar.abridge import quoted
+from magnetar.admin.transport import Transport
+from magnetar.admin.users import Users
+from magnetar.errors import MagnetarError, NotSupported
+from tenants.users import UserAdministration
+
+
+class AccessComparison:
+    """Compares the clusters of a failover. `transport` returns the connection to a named peer."""
+
+    def __init__(
+        self,
+        peers: PeerDirectory,
+        users: UserAdministration,
+        sharing: Sharing,
+        transport: Callable[[str], Transport],
+    ) -> None:
+        self._peers = peers
+        self._users = users
+        self._sharing = sharing
+        self._transport = transport
+
+    async def warnings(self, namespace: str, sources: Sequence[str], target: str) -> list[str]:
+        """Describe what the target lacks. Call it after the settings were shared with it."""
+        tenant, found = namespace.partition("/")[0], []
+        if self._sharing.ignores_acls(target, namespace):
+            found.append(f"{target} ignores the ACLs of {namespace}, also denials; upgrade it")
+        for source in sources:
+            try:
+                wanted = await self._names(source, tenant)
+                missing = wanted and wanted - await self._names(target, tenant)
+            except MagnetarError as error:
+                found.append(f"cannot compare the users of {source} and {target}: {error}")
+                continue
+            if missing:
+                found.append(
+                    f"{target} lacks {len(missing):,} of the users that {tenant} has in {source},"
+                    f" such as {quoted(min(missing))}; copy them with `magnetar admin users export"
+                    f" --tenant {quote(tenant)}` and `import`"
+                )
+        return found
+
+    async def _names(self, cluster: str, tenant: str) -> set[str]:
+        if cluster == self._peers.own_name:
+            return {*await self._users.list(tenant)}
+        try:
+            return {*await Users(self._transport(cluster)).list(tenant=tenant)}
+        except NotSupported:  # its release has no stored users
+            return set()

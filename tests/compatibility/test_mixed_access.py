@@ -1,0 +1,47 @@
+"""Users and ACLs in a cluster that still has a real broker of release 0.3.0."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
+from magnetar import Client
+from magnetar.admin.acl_values import Acl
+from magnetar.errors import NotSupported
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def new_url(tmp_path_factory):
+    """The URL of a broker of this tree that has joined an older cluster."""
+    tree = tmp_path_factory.mktemp("release")
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
+    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+    environment = {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+    with ProcessCluster(tree / "cluster", brokers=1, environment=environment) as cluster:
+        port = free_port()
+        command = magnetar("broker", "--metadata", cluster.metadata_url, f"--port={port}")
+        command.append(f"--admin-port={free_port()}")
+        child = start("new", command, cluster.directory / "new.log", tree_environment())
+        try:
+            child.wait_until_ready(READY)
+            yield f"magnetar://{LOOPBACK}:{port}"
+        finally:
+            stop([child])
+
+
+async def test_what_the_older_broker_would_ignore_is_refused(new_url):
+    denial = Acl("User:alice", "all", "topic", "salaries", permission="deny")
+    async with Client(new_url) as client:
+        with pytest.raises(NotSupported, match="upgrade"):
+            await client.admin.acls.create("public/default", [denial])
+        with pytest.raises(NotSupported, match="upgrade"):
+            await client.admin.users.create("alice", "a password", tenant="public")
+
+        assert await client.admin.acls.list("public/default") == ()
+        assert await client.admin.users.list(tenant="public") == ()
