@@ -39,6 +39,10 @@ Repositories:
 - `deletion_marks`: tombstones, so that geo-replication does not bring deleted data back
 - `replication_lag`: each broker's geo-replication backlog
 
+Limits:
+
+- `tenant_usage`: each broker's part of the usage of tenants
+
 Upgrades, backups and security:
 
 - `levels`: finds the newest data format that all running processes can read

@@ -37,6 +37,7 @@
     /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker
     /replication/BROKER         (ephemeral)     a broker's replication backlog
+    /tenant-usage/BROKER        (ephemeral)     a broker's part of the usage of limited tenants
 
 User-chosen names are percent-encoded. BB is a hash of the topic's name (256 buckets), and a ledger
 id is split into three parts, so that no list of children approaches the packet limit of 1 MB.
@@ -76,6 +77,7 @@ BOOKIE_MARKS: Final = "/bookies/marks"
 LEAVING_BOOKIES: Final = "/bookies/leaving"
 BROKERS: Final = "/brokers"
 REPLICATION_LAG: Final = "/replication"
+TENANT_USAGE: Final = "/tenant-usage"
 
 _LEAVES: Final = ((f"{TOPICS}/", 5), ("/policies/topics/", 6), (f"{LEDGERS}/", 5))
 PERSISTENT: Final = "persistent://"
@@ -329,3 +331,7 @@ def broker(broker_id: BrokerId) -> str:
 
 def replication_lag(broker_id: BrokerId) -> str:
     return f"{REPLICATION_LAG}/{encode_name(broker_id)}"
+
+
+def tenant_usage(broker_id: BrokerId) -> str:
+    return f"{TENANT_USAGE}/{encode_name(broker_id)}"

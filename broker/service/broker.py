@@ -116,6 +116,7 @@ class Broker:
         self.mqtt = parts.mqtt_requests
         self.transaction_router = parts.transaction_router
         self.inventory = parts.inventory
+        self.tenant_usage = parts.tenant_usage
         self.history = parts.history
         self.departures = parts.departures
         self.ledger_census = parts.ledger_census

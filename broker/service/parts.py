@@ -65,6 +65,7 @@ from broker.service.monitoring.departures import Departures
 from broker.service.monitoring.history import BrokerHistory
 from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.ledger_census import LedgerCensus
+from broker.service.monitoring.tenant_usage import TenantUsageExchange
 from broker.service.redrives import Redrives
 from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.context import TopicContext
@@ -75,6 +76,7 @@ from broker.topic.log.tail_cache import TailCache
 from broker.topic.meters import MeterRegistry
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.rates.byte_budget import ByteBudget
+from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.schedule.memory import ScheduleMemory
 from broker.topic.topic import Topic
@@ -83,6 +85,7 @@ from magnetar.topic import TopicName
 from metadata.deletion_marks import DeletionMarks
 from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
+from metadata.tenant_usage import UsageReports
 from metadata.topics import TopicRepository
 from tenants.tenant_limits import TenantLimitsCache
 
@@ -110,7 +113,9 @@ class BrokerParts:
         self.reauthorizer = Reauthorizer(context.access, clock)
         self.tenant_limits = TenantLimitsCache(store, clock)
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
-        self.catalog = TopicCatalog(store, context.resolver, clock)
+        self.catalog = TopicCatalog(
+            store, context.resolver, clock, self.tenant_limits.of, self._memory_topics_of
+        )
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
         self.internal_topics = InternalTopicRules(
@@ -163,6 +168,7 @@ class BrokerParts:
             context.dialer,
         )
         self.features = FeatureTable()
+        self._tenant_quotas = TenantQuotas(clock)
         shared = TopicContext(
             limits=limits,
             clock=clock,
@@ -173,6 +179,7 @@ class BrokerParts:
             compaction=CompactionContext(limits, clock, self._common_level),
             features=self.features,
             site=self.site,
+            tenant_quotas=self._tenant_quotas,
             level=self._common_level,
         )
         meters = MeterRegistry(settings.metrics, clock)
@@ -399,6 +406,15 @@ class BrokerParts:
         self.inventory = TopicInventory(
             store, self.directory, settings.broker_id, clock, rate, self.registry.is_loading_many
         )
+        self.tenant_usage = TenantUsageExchange(
+            UsageReports(store),
+            self.tenant_limits,
+            self._tenant_quotas,
+            self.inventory,
+            self.directory,
+            settings.broker_id,
+            clock,
+        )
         self.history = BrokerHistory(self.registry, self.inventory, clock)
         self.departures = Departures(self.directory, clock)
         self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
@@ -407,6 +423,9 @@ class BrokerParts:
 
     async def _load(self, name: str, decision: Decision) -> Topic:
         return await self._loader.load(name, decision)
+
+    def _memory_topics_of(self, tenant: str) -> int:
+        return self.tenant_usage.memory_topics(tenant)
 
     async def _delayed_topics(self, namespace: str) -> set[str]:
         return delayed_topics(namespace, (await self.router.topology(namespace)).queues.values())

@@ -77,6 +77,7 @@ class BrokerRunner:
         parts.departures.brokers_changed()
         self._cancels.append(parts.directory.on_change(parts.departures.brokers_changed))
         self.spawn(parts.inventory.run(), "inventory")
+        self.spawn(parts.tenant_usage.run(), "tenant usage")
         self.spawn(parts.history.run(), "history")
         self.spawn(parts.ledger_census.run(), "ledger census")
 

@@ -11,6 +11,7 @@ from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext
 from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.schedule.memory import ScheduleMemory
 from magnetar.runtime.clock import Clock
@@ -39,5 +40,6 @@ class TopicContext:
     compaction: CompactionContext
     features: FeatureTable
     site: Site
+    tenant_quotas: TenantQuotas
     level: Callable[[], int]
     """Returns the newest version of the storage format that all brokers in the cluster can read."""

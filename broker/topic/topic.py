@@ -86,6 +86,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.network import Buffer
+from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
@@ -123,7 +124,13 @@ class Topic:
         self._site = context.site
         self._counters = counters
         self._on_closed = on_closed
-        self.dispatch_rate = RateQueue(topic_limit(policies), clock)
+        self._tenant_quotas = context.tenant_quotas
+        self.tenant_quota = context.tenant_quotas.join(TopicName.parse(name), self)
+        self._dispatch_rate = RateQueue(topic_limit(policies), clock)
+        self.dispatch_rates: tuple[RateQueue, ...] = (
+            self._dispatch_rate,
+            self.tenant_quota.dispatch,
+        )
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
         self.features = TopicFeatures(self, context.features)
         self.state = TopicState(log, self.features, context, self._restored_subscription, self.fail)
@@ -134,7 +141,7 @@ class Topic:
         self.quota = BacklogQuota(self, log, clock)
         self.backlogs = BacklogSummary(log, self.holds, self.compactor)
         self._expiry_timer = ExpiryTimer(self, clock)
-        self.publish_gate = PublishGate(log, self.quota, self.release_producers)
+        self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.schedule = Schedule(
             self,
             log,
@@ -166,6 +173,7 @@ class Topic:
         self._held_back_end: asyncio.TimerHandle | None = None
         self._opening: set[str] = set()
         self._notify_scheduled = False
+        self._is_loaded = self._has_new_tenant_limits = False
         self.closing = False
         self.closed = False
         self.successor: BrokerRegistration | None = None
@@ -196,6 +204,9 @@ class Topic:
         self.quota.loaded()
         self.compactor.resume()
         self._expiry_timer.check_soon()
+        self._is_loaded = True
+        if self._has_new_tenant_limits:
+            self.tenant_limits_changed()
 
     @property
     def name(self) -> str:
@@ -723,7 +734,7 @@ class Topic:
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
         self.publishing.policies_changed()
         self.replication.follow()
-        self.dispatch_rate.follow(topic_limit(policies))
+        self._dispatch_rate.follow(topic_limit(policies))
         self.subscribe_rate.follow(policies)
         for feature in self.features:
             feature.policies_changed()
@@ -732,6 +743,20 @@ class Topic:
         self.quota.check_soon()
         self._expiry_timer.check_soon()
         self.log.managed.policy = log_policy
+
+    def tenant_limits_changed(self) -> None:
+        """Apply the tenant's new limits, now or at the end of `load`."""
+        self._has_new_tenant_limits = not self._is_loaded
+        if self._is_loaded and not self.closing:
+            self.follow(self.policies, self.log.managed.policy)
+
+    def unrecorded_bytes(self) -> int:
+        """Return the size of the stored and pending messages that the topic's record omits."""
+        managed = self.log.managed
+        if not managed.persistent:
+            return 0
+        in_log = sum(managed.bytes_of(one) for one in managed.record.ledgers if not one.size_bytes)
+        return in_log + managed.schedule.size_bytes + self.publishing.pending_bytes
 
     async def maintain(self) -> None:
         """Run periodic maintenance.
@@ -890,6 +915,7 @@ class Topic:
 
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True
+        self._tenant_quotas.leave(TopicName.parse(self._name), self)
         self.quota.close()
         self._expiry_timer.close()
         self.forward_queues.close()

@@ -56,6 +56,7 @@ from metadata.served.wire import (
     encode_request,
 )
 from metadata.store import Guard
+from metadata.tenant_usage import BrokerUsage, decode_usage, encode_usage
 from metadata.tenants import (
     Grant,
     NamespaceRecord,
@@ -417,3 +418,10 @@ def test_chosen_names_become_one_part_of_a_path(name: str) -> None:
 def test_only_full_persistent_names_have_records(name: str) -> None:
     with pytest.raises(InvalidTopicName):
         paths.topic(name)
+
+
+def test_the_usage_of_tenants_is_stored_as_in_its_fixture() -> None:
+    stored = (GOLDEN / "tenant_usage.v1.json").read_bytes().rstrip(b"\n")
+    report = {"acme": BrokerUsage(1, 2, (3, 4, 5, 6), (0, 3))}
+
+    assert (encode_usage(report), decode_usage(stored)) == (stored, report)

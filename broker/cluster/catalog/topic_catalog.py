@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Final
 from weakref import WeakValueDictionary
 
-from broker.api.internal_topics import may_be_internal, stores_state
+from broker.api.internal_topics import is_reserved, may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
 from broker.cluster.catalog.topic_pattern import TopicPattern
 from magnetar.errors import (
@@ -47,6 +47,7 @@ from tenants.errors import NamespaceNotFound
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
+from tenants.tenant_limits import NO_LIMITS, TenantLimits
 
 PARTITION_MARK: Final = "-partition-"
 
@@ -54,9 +55,22 @@ _log = logging.getLogger(__name__)
 
 
 class TopicCatalog:
-    """The topics of the cluster. Every method may raise MetadataError."""
+    """The topics of the cluster. Every method may raise MetadataError.
 
-    def __init__(self, store: MetadataStore, resolver: PolicyResolver, clock: Clock) -> None:
+    `limits_of` returns a tenant's limits, and `memory_topics` the number of its non-persistent
+    topics.
+    """
+
+    def __init__(
+        self,
+        store: MetadataStore,
+        resolver: PolicyResolver,
+        clock: Clock,
+        limits_of: Callable[[str], TenantLimits] = lambda _tenant: NO_LIMITS,
+        memory_topics: Callable[[str], int] = lambda _tenant: 0,
+    ) -> None:
+        self._limits_of = limits_of
+        self._memory_topics = memory_topics
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
         self._subscriptions = SubscriptionRepository(store)
@@ -175,14 +189,54 @@ class TopicCatalog:
         partitions: int = 0,
         unrecorded: Callable[[TopicName], int] = lambda _name: 0,
     ) -> AsyncIterator[None]:
-        """Enforce `max_topics_per_namespace` while the `async with` body creates a topic or adds
-        partitions.
+        """Enforce `max_topics_per_namespace` and the tenant's `max_topics` while the `async with`
+        body creates a topic or adds partitions.
 
         Raises InvalidArgument if the limit would be exceeded. Non-persistent topics have no
         metadata records, so the function `unrecorded` supplies their number. Brokers do not
         coordinate this check, so concurrent requests to different brokers can exceed the limit.
         The topics of coordinators do not count.
         """
+        async with (
+            self._within_tenant_limit(name, partitions),
+            self._within_namespace_limit(name, partitions, unrecorded),
+        ):
+            yield
+
+    async def count_of_tenant(self, tenant: str) -> int:
+        """Return the number that a tenant's `max_topics` limits."""
+        return sum((await self._sizes_in_tenant(tenant)).values()) + self._memory_topics(tenant)
+
+    async def _sizes_in_tenant(self, tenant: str) -> dict[str, int]:
+        return {
+            topic: max(count, 1)
+            for namespace in await NamespaceRepository(self._store).list(tenant)
+            for topic, count in (await self.partitions_by_topic(tenant, namespace)).items()
+            if not (may_be_internal(topic) and is_reserved(TopicName.parse(topic)))
+        }
+
+    @contextlib.asynccontextmanager
+    async def _within_tenant_limit(self, name: TopicName, partitions: int) -> AsyncIterator[None]:
+        limit = self._limits_of(name.tenant).max_topics
+        if not limit or is_reserved(name):
+            yield
+            return
+        async with self._creating.setdefault((name.tenant, ""), asyncio.Lock()):
+            sizes = await self._sizes_in_tenant(name.tenant)
+            used = sum(sizes.values()) + self._memory_topics(name.tenant)
+            more = max(partitions, 1) - sizes.get(name.full, 0)
+            if more > 0 and used + more > limit:
+                raise InvalidArgument(
+                    f"{name.full} would exceed the limit of tenant {name.tenant} on topics and"
+                    f" partitions: it has {used:,} of {limit:,} (limit max_topics); delete topics,"
+                    " or ask an operator to raise the limit"
+                )
+            yield
+
+    @contextlib.asynccontextmanager
+    async def _within_namespace_limit(
+        self, name: TopicName, partitions: int, unrecorded: Callable[[TopicName], int]
+    ) -> AsyncIterator[None]:
         limit = await self._resolver.max_topics(name.tenant, name.namespace)
         if limit <= 0 or stores_state(name):
             yield

@@ -23,7 +23,7 @@ class MqttHost(Protocol):
     """The members of `Topic` that this package uses."""
 
     closing: bool
-    dispatch_rate: RateQueue
+    dispatch_rates: tuple[RateQueue, ...]
     log: TopicLog
     policies: TopicPolicies
     publishing: Publishing

@@ -76,7 +76,7 @@ class Delivery:
         self.online[session] = connection
         host, turn = self._host, partial(self._resume, session)
         self._throttles[session] = DispatchThrottle(
-            host.dispatch_rate, host.policies, self._clock, turn
+            host.dispatch_rates, host.policies, self._clock, turn
         )
         self.count_consumer(session)
         self.wake(session)

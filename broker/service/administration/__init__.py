@@ -12,6 +12,7 @@ Modules, in reading order:
 - `routing`: finds the owner of each partition, and retries if the owner changes
 - `local`, `local_subscriptions`, `local_schedule`: run a call on a topic that this broker owns
 - `catalog`: creates and lists topics in the metadata
+- `tenant_limits`: the limits of tenants, and their usage
 - `namespace_deletion`: deletes a namespace with its internal topics
 - `partitioned_operations`: changes all partitions of a topic with a two-phase commit
 - `local_operations`, `operation_values`: each partition's side of that commit, and its messages

@@ -39,6 +39,7 @@ from broker.service.administration.routed_trace import RoutedTrace
 from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
+from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from magnetar.errors import NotSupported
@@ -120,10 +121,12 @@ def administration_of(
     users = UserAdministration(store, broker.parts.site.level)
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
+    limits = AdministeredLimits(broker, store)
     api = AdministrationApi(
         topics,
         here,
         tenants,
+        limits,
         NamespaceDeletion(broker, tenants, topics.topics),
         PermissionAdministration(store),
         AclAdministration(store, broker.parts.site.level),
@@ -140,7 +143,7 @@ def administration_of(
         search,
         RoutedTrace(routing, catalog, search, clock),
         cluster,
-        Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store)),
+        Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store), limits),
         broker.schemas,
         SubjectContext(store, broker.schemas, broker.access, clock),
         broker.offset_mirror,

@@ -14,6 +14,7 @@ from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
 from broker.service.administration.routed import RoutedTopics
 from broker.service.administration.routing import Routing, Silent
+from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
 from broker.service.doctor import server_rules, topic_rules
 from broker.service.doctor.findings import LAGGING_S, NOTE, counted, short_name, worst_first
@@ -43,7 +44,9 @@ class Diagnosis:
         topics: RoutedTopics,
         cluster: ClusterView,
         outdated: OutdatedConfigs,
+        limits: AdministeredLimits,
     ) -> None:
+        self._limits = limits
         self._broker = broker
         self._routing = routing
         self._topics = topics
@@ -66,14 +69,15 @@ class Diagnosis:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
             return [server_rules.metadata_unavailable(f"the metadata store is down: {reason}")]
         base = topic and TopicName.parse(topic).base.full
-        servers, (reports, silent), of_named, gaps, outdated = await asyncio.gather(
+        servers, (reports, silent), of_named, gaps, outdated, limited = await asyncio.gather(
             self._cluster.servers(census_wait_s),
             self._routing.at_every_broker(lambda broker, _: broker.inspection.symptoms(base)),
             self._of_named(topic),
             self._gaps(with_gaps and not topic),
             self._outdated_configs(topic, with_gaps),
+            self._tenants_at_limits(topic),
         )
-        found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated]
+        found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
         found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
@@ -117,6 +121,15 @@ class Diagnosis:
         except (TimeoutError, MagnetarError) as error:
             # The policies that were read are cached, so the next diagnosis gets further.
             found.append(not_checked("some topics' configs", str(error) or "timeout", NOTE))
+        return found
+
+    async def _tenants_at_limits(self, topic: str) -> list[Finding]:
+        found: list[Finding] = []
+        try:
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+                await self._limits.add_findings(found, topic and TopicName.parse(topic).tenant)
+        except (TimeoutError, MagnetarError) as error:
+            found.append(not_checked("some tenants' limits", str(error) or "timeout", NOTE))
         return found
 
     async def _of_named(self, topic: str) -> list[Finding]:

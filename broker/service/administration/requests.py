@@ -31,6 +31,7 @@ from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routed_trace import RoutedTrace
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
+from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from magnetar.errors import NotOwner
@@ -57,6 +58,7 @@ class AdministrationApi:
     here: LocalAdministration
     """Runs the calls that another broker has forwarded to this one."""
     tenants: TenantAdministration
+    tenant_limits: AdministeredLimits
     namespace_deletion: NamespaceDeletion
     permissions: PermissionAdministration
     acls: AclAdministration

@@ -200,9 +200,8 @@ def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
     throttle = topic.publishing.throttle
     if throttle.on and throttle.throttled:
         names = ", ".join(session.producer_name for session in throttle.throttled)
-        yield Blocked(
-            "publish_rate", f"publishing is limited to {throttle.limit}; slowed down: {names}"
-        )
+        limits = " and ".join(map(str, throttle.limits))
+        yield Blocked("publish_rate", f"publishing is limited to {limits}; slowed down: {names}")
     for reader in topic.subscriptions():
         if not reader.name and (limit := reader.dispatcher.throttled_by):
             yield Blocked(

@@ -10,6 +10,7 @@ from enum import StrEnum, auto
 from typing import Final
 
 from magnetar.admin.inspection_values import Finding
+from magnetar.topic import TopicName
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"
@@ -33,6 +34,7 @@ class Code(StrEnum):
     LEDGERS_UNREADABLE = auto()
     STORAGE_BLOCKED = auto()
     TOPIC_UNAVAILABLE = auto()
+    TENANT_LIMIT = auto()
     BACKLOG_QUOTA = auto()
     MESSAGES_UNREADABLE = auto()
     BROKER_DOWN = auto()
@@ -108,9 +110,15 @@ def short_name(topic: str) -> str:
 
 
 def lifting(text: str, topic: str) -> str:
-    """Return the command that lifts the limits that `text` names as `(policy NAME)`, or ""."""
+    """Return the command that lifts the policies that `text` names, else the tenant's limits."""
     changes = [f"{name}=-1" for name in dict.fromkeys(re.findall(r"\(policy (\w+)\)", text))]
-    return magnetar("admin policies set", *changes, topic=short_name(topic)) if changes else ""
+    if changes:
+        return magnetar("admin policies set", *changes, topic=short_name(topic))
+    limits = dict.fromkeys(re.findall(r"\(tenant \S+, limit (\w+)\)", text))
+    if not limits:
+        return ""
+    tenant = TopicName.parse(topic).tenant
+    return magnetar("admin tenants set-limits", tenant, *(f"{name}=0" for name in limits))
 
 
 def counted(count: int, noun: str) -> str:

@@ -19,6 +19,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
 from magnetar.errors import MagnetarError, MetadataError, NotFound
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -28,7 +29,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopic
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topic_generations import TopicGenerations
-from metadata.topics import TopicRepository
+from metadata.topics import TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
 
 READS_AT_ONCE: Final = 32
@@ -53,6 +54,8 @@ class InventoryTopic:
     name: str
     partitions: int = 0
     unloaded: UnloadedState | None = None
+    stored_bytes: int = 0
+    """The sizes in its record, which omit the ledgers that are being written."""
 
 
 @dataclass(eq=False, slots=True)
@@ -96,6 +99,7 @@ class TopicInventory:
         self._settled.set()
         self._brokers: tuple[object, ...] = ()
         self._known: dict[str, InventoryTopic] = {}
+        self._stored_bytes: dict[str, int] = {}
 
     @property
     def complete(self) -> bool:
@@ -108,6 +112,10 @@ class TopicInventory:
     def unloaded(self) -> Iterator[tuple[str, UnloadedState]]:
         """Yield the name and state of each unloaded topic or partition."""
         return ((one.name, one.unloaded) for one in self._known.values() if one.unloaded)
+
+    def stored_bytes(self, tenant: str) -> int:
+        """Return the sum of `InventoryTopic.stored_bytes` over a tenant's topics."""
+        return self._stored_bytes.get(tenant, 0)
 
     async def settle(self) -> None:
         """Wait briefly for the reads that are due, so that a recent change is included."""
@@ -201,7 +209,19 @@ class TopicInventory:
         self._unwatched.pop(node, None)
         self._stale.pop(node, None)
         self._unread.discard(node)
-        self._known.pop(node.name, None)
+        self._set_known(node.name, None)
+
+    def _set_known(self, name: str, topic: InventoryTopic | None) -> None:
+        before = self._known.get(name)
+        if topic is None:
+            self._known.pop(name, None)
+        else:
+            self._known[name] = topic
+        growth = (topic.stored_bytes if topic else 0) - (before.stored_bytes if before else 0)
+        if growth and not is_reserved(parsed := TopicName.parse(name)):
+            self._stored_bytes[parsed.tenant] = self.stored_bytes(parsed.tenant) + growth
+            if not self._stored_bytes[parsed.tenant]:
+                del self._stored_bytes[parsed.tenant]
 
     def _set_children(
         self, node: _Node, names: Collection[str], make: Callable[[str], _Node]
@@ -250,19 +270,24 @@ class TopicInventory:
     async def _read_topic(self, node: _Node) -> None:
         try:
             record = await self._records.read(node.name)
+            if isinstance(record, TopicRecord) and record.pages and not record.unloaded:
+                record, _ = await self._topics.get(node.name)
         except NotFound:
             record = None
         if node.removed:
             return
         partitions = 0
         if record is None or record.deleting:
-            self._known.pop(node.name, None)
+            self._set_known(node.name, None)
         elif isinstance(record, PartitionedTopicRecord):
             partitions = record.partitions
-            self._known[node.name] = InventoryTopic(node.name, partitions)
+            self._set_known(node.name, InventoryTopic(node.name, partitions))
         else:
             unloaded = record.unloaded if record.owner else UnloadedState(0)
-            self._known[node.name] = InventoryTopic(node.name, 0, unloaded)
+            in_log = unloaded.size_bytes if unloaded else sum(x.size_bytes for x in record.ledgers)
+            runs = [*record.schedule_runs, record.compaction.run]
+            stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
+            self._set_known(node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes))
         names = [f"{node.name}-partition-{number}" for number in range(partitions)]
         self._set_children(node, names, self._topic_node)
 

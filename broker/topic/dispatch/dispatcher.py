@@ -63,7 +63,7 @@ class Dispatcher:
         limits: BrokerLimits,
         clock: Clock,
         mode: Mode,
-        topic_rate: RateQueue,
+        shared_rates: tuple[RateQueue, ...],
         *,
         tracked: bool,
     ) -> None:
@@ -86,7 +86,7 @@ class Dispatcher:
         self.outcomes = OutcomeHandler(
             host, self.in_flight, self.waiting, self._cache, clock, self.schedule
         )
-        self.throttle = DispatchThrottle(topic_rate, host.policies, clock, self._run_turn)
+        self.throttle = DispatchThrottle(shared_rates, host.policies, clock, self._run_turn)
         self.sender = Sender(
             host,
             self.reader,

@@ -1,6 +1,8 @@
-"""Limits a dispatcher to the dispatch rates of its subscription and its topic."""
+"""Limits a dispatcher to the dispatch rates of its subscription, its topic and its tenant."""
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.rates.rate import Limit
@@ -28,27 +30,27 @@ def _subscription_limit(policies: TopicPolicies) -> Limit:
 
 
 class DispatchThrottle:
-    """Applies the rate limits of a subscription and its topic to one dispatcher.
+    """Applies the rate limits of a subscription, its topic and its tenant to one dispatcher.
 
     The callback `turn` resumes dispatch when the limits allow more messages.
     """
 
-    __slots__ = ("_of_subscription", "_of_topic", "_turn", "queues")
+    __slots__ = ("_of_subscription", "_shared", "_turn", "queues")
 
     def __init__(
-        self, of_topic: RateQueue, policies: TopicPolicies, clock: Clock, turn: Turn
+        self, shared: Sequence[RateQueue], policies: TopicPolicies, clock: Clock, turn: Turn
     ) -> None:
-        self._of_topic = of_topic
+        self._shared = shared
         self._of_subscription = RateQueue(_subscription_limit(policies), clock)
         self._turn = turn
         self.queues: list[RateQueue] = []
-        """The rate limiters that apply: the subscription's, the topic's, both or neither."""
+        """The rate limiters that have a limit."""
         self.follow(policies)
 
     def follow(self, policies: TopicPolicies) -> None:
-        """Apply new policies. Call this after the topic's rate limiter has been updated."""
+        """Apply new policies. Call this after the shared rate limiters have been updated."""
         self._of_subscription.follow(_subscription_limit(policies))
-        self.queues = [one for one in (self._of_subscription, self._of_topic) if one.rate.limit]
+        self.queues = [one for one in (self._of_subscription, *self._shared) if one.rate.limit]
 
     @property
     def held_by(self) -> Limit | None:

@@ -27,6 +27,8 @@ MAX_POSITIONS: Final = 256
 """The number of offsets whose positions are remembered. Another one needs a binary search."""
 MAX_ENTRIES: Final = 2_000
 SEARCH_BYTES: Final = 256 << 10
+MAX_THROTTLE_S: Final = 1.0
+"""A throttled fetch asks again after this time, because the rate may have changed."""
 IN_USE_S: Final = 10.0
 """How long after a fetch its consumer counts as connected."""
 
@@ -37,7 +39,7 @@ class FetchHost(Protocol):
     log: TopicLog
     meters: Meters
     compactor: Compactor
-    dispatch_rate: RateQueue
+    dispatch_rates: tuple[RateQueue, ...]
     closing: bool
 
     @property
@@ -133,9 +135,12 @@ class Fetcher:
         return max(self._offsets.start, self._log.gaps.end_before(first))
 
     def throttle_s(self) -> float:
-        """Return how long the topic's dispatch rate allows no fetch."""
-        rate = self._host.dispatch_rate.rate
-        return rate.wait_s(1, self._clock.monotonic_s()) if rate.limit else 0.0
+        """Return how long the dispatch rates of the topic and its tenant allow no fetch."""
+        wait_s = 0.0
+        for queue in self._host.dispatch_rates:
+            if queue.rate.limit:
+                wait_s = max(wait_s, queue.rate.wait_s(1, self._clock.monotonic_s()))
+        return min(wait_s, MAX_THROTTLE_S)
 
     async def read(
         self, offset: int, max_bytes: int, committed: bool = False, *, uncompacted: bool = False
@@ -209,11 +214,11 @@ class Fetcher:
         """
         self._remember(last.entry.end_ordinal, last.entry.position)
         messages = self._log.messages_between(first_offset, last.entry.end_ordinal)
-        rate = self._host.dispatch_rate.rate
         self.traffic.count(messages, size_bytes)
         self._host.meters.outgoing.count(messages, size_bytes)
-        if uses_rate and rate.limit:
-            rate.take(messages, size_bytes, self._clock.monotonic_s())
+        for queue in self._host.dispatch_rates:
+            if uses_rate and queue.rate.limit:
+                queue.rate.take(messages, size_bytes, self._clock.monotonic_s())
 
     async def find_time(self, time_ms: int, committed: bool = False) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first message that is not earlier, if any."""

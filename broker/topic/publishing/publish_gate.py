@@ -1,4 +1,4 @@
-"""Stops publishing to a topic that was terminated or whose backlog is too large.
+"""Stops publishing to a topic that was terminated, or whose backlog or tenant is too large.
 
 The gate either pauses producers, by not reading their streams, or rejects their batches. If a batch
 arrives while the topic is being terminated, the response waits until the termination has succeeded
@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from broker.api.requests import MessagePosition
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.rates.tenant_quota import TenantQuota
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicTerminated
 
 Refuse = Callable[[MagnetarError], None]
@@ -37,10 +38,13 @@ class PublishGate:
     It calls `release` when waiting producers may continue.
     """
 
-    def __init__(self, log: TopicLog, quota: Quota, release: Callable[[], None]) -> None:
+    def __init__(
+        self, log: TopicLog, quota: Quota, tenant: TenantQuota, release: Callable[[], None]
+    ) -> None:
         self._log = log
         self._release = release
         self._quota = quota
+        self._tenant = tenant
         self._terminating: asyncio.Task[MessagePosition | None] | None = None
         self._undecided: list[Refuse] = []
         self._refusing = False
@@ -61,15 +65,16 @@ class PublishGate:
             # This holds at most one frame per producer, because their streams are no longer read.
             self._undecided.append(refuse)
             return True
-        error = self._termination() or self._quota.refusal()
+        error = self._termination() or self.quota_refusal()
         if error is None:
             return False
         refuse(error)
         return True
 
     def quota_refusal(self) -> MagnetarError | None:
-        """Return the error with which the backlog quota would reject a batch now, or None."""
-        return self._quota.refusal()
+        """Return the error with which a quota would reject a batch now, or None."""
+        is_limited = self._tenant.max_storage_bytes and self._log.managed.persistent
+        return (self._tenant.refusal() if is_limited else None) or self._quota.refusal()
 
     def check_open(self) -> None:
         """Raise TopicTerminated if new producers are not accepted."""

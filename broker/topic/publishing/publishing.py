@@ -38,6 +38,7 @@ from broker.topic.publishing.resends import settle_if_known
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.publishing.unordered_ids import Content
+from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.schedule.schedule import Schedule, ScheduleCounters
 from broker.topic.state.deduplication import BatchInFlight, Deduplication, Source
 from broker.topic.state.producer_access import ProducerAccess, ProducerGrant
@@ -93,6 +94,7 @@ class PublishingHost(Protocol):
 
     policies: TopicPolicies
     publish_gate: PublishGate
+    tenant_quota: TenantQuota
     meters: Meters
     closing: bool
     closed: bool
@@ -149,6 +151,7 @@ class Publishing:
     ) -> None:
         self._level = level
         self._host = host
+        self._tenant = host.tenant_quota
         self._log = log
         self._state = state
         self._limits = limits
@@ -170,7 +173,7 @@ class Publishing:
         self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
-            host.policies, clock, self._admit_throttled, self.release_waiters
+            host.policies, host.tenant_quota, clock, self._admit_throttled, self.release_waiters
         )
 
     @property
@@ -202,9 +205,11 @@ class Publishing:
         return self.congested or is_behind or session in self.throttle.waiting
 
     def pace_of(self, session: ProducerSession) -> Pace:
-        limit = self.throttle.limit
+        limits = self.throttle.limits
         return Pace(
-            max(limit.messages, 0), max(limit.size_bytes, 0), session in self.throttle.throttled
+            min((one.messages for one in limits if one.messages > 0), default=0),
+            min((one.size_bytes for one in limits if one.size_bytes > 0), default=0),
+            session in self.throttle.throttled,
         )
 
     def policies_changed(self) -> None:
@@ -601,6 +606,8 @@ class Publishing:
         if header.flags & Flag.TRANSACTION and not self._joins_transaction(session, arrived):
             return
         self._host.storing(source.name, batch)
+        if self._tenant.max_storage_bytes and self._log.managed.persistent:
+            self._tenant.storage_bytes += len(batch)
         in_flight = source.push_batch(header)
         if header.flags & Flag.TRANSACTION:
             in_flight.transaction_id = transaction_of(batch, header)
@@ -654,6 +661,8 @@ class Publishing:
         self._storage.appended()
         if verdict is Verdict.KNOWN:
             self._counters.duplicate_batches += 1
+        elif self._tenant.max_storage_bytes and receipt.error is None:
+            self._tenant.storage_bytes += len(batch)
 
     def _refuses(self, session: ProducerSession, receipt: Receipt) -> bool:
         """Return whether a batch is refused. Call this only for one that is no duplicate (Z1)."""

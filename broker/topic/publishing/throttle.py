@@ -1,4 +1,4 @@
-"""Limits the producers of a topic to its publish rate, with a token bucket.
+"""Limits the producers of a topic to its publish rate and its tenant's, with token buckets.
 
 Producers take turns, one batch each. A batch takes its tokens even if that makes the balance
 negative, and then waits until the balance is back at zero. This enforces the rate even for a batch
@@ -17,6 +17,7 @@ from typing import Final
 
 from broker.topic.publishing.producer_session import Arrived, ProducerSession
 from broker.topic.rates.rate import Limit, Rate
+from broker.topic.rates.tenant_quota import TenantQuota
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
@@ -35,6 +36,7 @@ class PublishThrottle:
     def __init__(
         self,
         policies: TopicPolicies,
+        tenant: TenantQuota,
         clock: Clock,
         admit: Callable[[ProducerSession, Arrived], None],
         release: Callable[[], None],
@@ -43,7 +45,11 @@ class PublishThrottle:
         self._admit = admit
         self._release = release
         self._rate = Rate(_limit(policies), clock.monotonic_s())
-        self.on = bool(self.limit)
+        self._tenant = tenant
+        self._tenant_rate = tenant.publish
+        self._tenant_taken = (0, 0)
+        """The value of `taken` in the tenant's rate after `_paid` was charged."""
+        self.on = bool(self.limits)
         self.waiting: dict[ProducerSession, deque[Arrived]] = {}
         self._paid: Arrived | None = None
         """The next batch to admit, if it has already been charged to the rate limit."""
@@ -53,16 +59,20 @@ class PublishThrottle:
         self._waited: set[ProducerSession] = set()
 
     @property
-    def limit(self) -> Limit:
-        return self._rate.limit
+    def limits(self) -> list[Limit]:
+        """The limits that apply: the topic's, the tenant's, both or neither."""
+        return [one.limit for one in (self._rate, self._tenant_rate) if one.limit]
 
     def follow(self, policies: TopicPolicies) -> bool:
-        """Apply new policies, including to waiting batches. Return whether the limit changed."""
+        """Apply new limits, including to waiting batches. Return whether they changed."""
         limit = _limit(policies)
-        if limit == self.limit:
+        if limit == self._rate.limit and self._tenant_rate is self._tenant.publish:
             return False
-        self._rate, self._paid = Rate(limit, self._clock.monotonic_s()), None
-        self.on = bool(limit)
+        self._refund()
+        if limit != self._rate.limit:
+            self._rate = Rate(limit, self._clock.monotonic_s())
+        self._tenant_rate = self._tenant.publish
+        self.on = bool(self.limits)
         self._serve()
         return True
 
@@ -79,10 +89,16 @@ class PublishThrottle:
 
     def charge(self, messages: int, size_bytes: int) -> None:
         """Take the tokens for a batch that is stored at once."""
-        self._rate.take(messages, size_bytes, self._clock.monotonic_s())
+        now_s = self._clock.monotonic_s()
+        self._rate.take(messages, size_bytes, now_s)
+        if self._tenant_rate.limit:
+            self._tenant_rate.take(messages, size_bytes, now_s)
 
     def debt_s(self) -> float:
-        return self._rate.wait_s(0, self._clock.monotonic_s()) if self.on else 0.0
+        if not self.on:
+            return 0.0
+        now_s = self._clock.monotonic_s()
+        return max(self._rate.wait_s(0, now_s), self._tenant_rate.wait_s(0, now_s))
 
     def leave(self, session: ProducerSession) -> None:
         """Drop a departed producer's queued batches, and refund their rate-limit tokens."""
@@ -90,19 +106,26 @@ class PublishThrottle:
         if (timer := self.throttled.pop(session, None)) is not None:
             timer.cancel()
         batches = self.waiting.pop(session, None)
-        if batches and (first := batches[0]) is self._paid:
-            self._rate.take(-first.header.count, -len(first.batch), self._clock.monotonic_s())
-            self._paid = None
+        if batches and batches[0] is self._paid:
+            self._refund()
             self._serve_in(0)
 
+    def _refund(self) -> None:
+        if self._paid is not None:
+            self.charge(-self._paid.header.count, -len(self._paid.batch))
+            self._paid = None
+
     def _serve(self) -> None:
-        now_s, wait_s = self._clock.monotonic_s(), 0.0
+        wait_s = 0.0
         while self.waiting:
             session, batches = next(iter(self.waiting.items()))
             if self._paid is None:
                 self._paid = batches[0]
-                self._rate.take(self._paid.header.count, len(self._paid.batch), now_s)
-            if wait_s := self._rate.wait_s(0, now_s):
+                self.charge(self._paid.header.count, len(self._paid.batch))
+                self._tenant_taken = self._tenant_rate.taken
+            now_s = self._clock.monotonic_s()
+            of_tenant_s = self._tenant_rate.wait_for_s(self._tenant_taken, now_s)
+            if wait_s := max(self._rate.wait_s(0, now_s), of_tenant_s):
                 break
             arrived, self._paid = batches.popleft(), None
             del self.waiting[session]
@@ -117,7 +140,9 @@ class PublishThrottle:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+            self._tenant.publish_waiters.pop(self._serve, None)
         if self.waiting:
+            self._tenant.publish_waiters[self._serve] = None
             self._timer = asyncio.get_running_loop().call_later(
                 max(wait_s, MIN_PAUSE_S), self._serve
             )

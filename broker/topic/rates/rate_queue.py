@@ -47,6 +47,14 @@ class RateQueue:
             for turn in list(self._waiting):
                 self.leave(turn)
 
+    def set_share(self, messages: float, size_bytes: float) -> None:
+        """Allow only this part of the limit per second. The dispatchers stay queued."""
+        self.rate.set_share(messages, size_bytes, self._clock.monotonic_s())
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            self._serve_later()
+
     def admits(self, turn: Turn) -> bool:
         """Return whether a dispatcher may run now.
 

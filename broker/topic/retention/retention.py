@@ -19,6 +19,7 @@ from typing import Protocol
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.retention.holds import Holds
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
@@ -41,6 +42,7 @@ class RetentionHost(Protocol):
     policies: TopicPolicies
     compactor: Compactor
     holds: Holds
+    tenant_quota: TenantQuota
 
     async def write_checkpoint(self) -> None:
         """Write a checkpoint, and wait until it is durable."""
@@ -132,8 +134,8 @@ class Retention:
             idle_ms = now_ms - self._log.append_time_ms
             small = self._log.managed.bytes_of(info) < SMALL_LEDGER_BYTES
             idle_factor = SMALL_LEDGER_IDLE_FACTOR if small else 1
-            if self._log.managed.blocked_reason is not None:
-                idle_factor = 0  # the bookies may be full, and no producer can append anyway
+            if self._log.managed.blocked_reason is not None or self._host.tenant_quota.is_full:
+                idle_factor = 0  # space is short, and no producer can append anyway
             if idle_ms >= policies.roll_consumed_idle_ms * idle_factor and (
                 self._exceeds(idle_ms, consumed_bytes)
             ):

@@ -97,7 +97,7 @@ class SubscriptionHost(Protocol):
     """The members of `Topic` that `Subscription` uses."""
 
     policies: TopicPolicies
-    dispatch_rate: RateQueue
+    dispatch_rates: tuple[RateQueue, ...]
     meters: Meters
 
     @property
@@ -204,7 +204,7 @@ class Subscription:
         self.expiry = Expiry(self, clock)
         self._partition = TopicName.parse(host.name).partition
         self.dispatcher = Dispatcher(
-            self, log, limits, clock, self._mode(kind), host.dispatch_rate, tracked=bool(name)
+            self, log, limits, clock, self._mode(kind), host.dispatch_rates, tracked=bool(name)
         )
         self.backlog_expiry = BacklogExpiry(
             self, log, self.expiry, self.dispatcher.in_flight, clock

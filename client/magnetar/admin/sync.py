@@ -87,6 +87,9 @@ class Tenants(_Blocking[AsyncTenants]):
     list = _blocking(AsyncTenants.list)
     get = _blocking(AsyncTenants.get)
     delete = _blocking(AsyncTenants.delete)
+    get_limits = _blocking(AsyncTenants.get_limits)
+    set_limits = _blocking(AsyncTenants.set_limits)
+    usage = _blocking(AsyncTenants.usage)
 
 
 class Namespaces(_Blocking[AsyncNamespaces]):

@@ -7,7 +7,15 @@ from collections.abc import Mapping, Sequence
 from magnetar.admin.codec import policy_message, policy_of, read
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
-from magnetar.admin.values import EffectivePolicy, NamespaceInfo, PolicyValue, TenantInfo
+from magnetar.admin.values import (
+    EffectivePolicy,
+    NamespaceInfo,
+    PolicyValue,
+    TenantInfo,
+    TenantLimits,
+    TenantUsage,
+)
+from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -85,6 +93,64 @@ class Tenants:
         """
         request = pb.DeleteTenantRequest(tenant=tenant)
         await invoke(self._transport, "DeleteTenant", request, pb.DoneReply)
+
+    async def get_limits(self, tenant: str) -> TenantLimits:
+        """Return the limits of a whole tenant.
+
+        Args:
+            tenant: The tenant's name.
+
+        Returns:
+            Its limits in this cluster.
+
+        Raises:
+            ResourceNotFound: The tenant does not exist.
+        """
+        request = pb.GetTenantRequest(tenant=tenant)
+        reply = await invoke(self._transport, "GetTenantLimits", request, pb.TenantLimitsReply)
+        return read(TenantLimits, reply.limits)
+
+    async def set_limits(self, tenant: str, changes: Mapping[str, int | None]) -> TenantLimits:
+        """Change the limits of a whole tenant. Only a superuser may do this.
+
+        Args:
+            tenant: The tenant's name.
+            changes: The new values, by the attribute names of `TenantLimits`. None or 0 removes a
+                limit. The other limits stay.
+
+        Returns:
+            All its limits.
+
+        Raises:
+            ResourceNotFound: The tenant does not exist.
+            InvalidArgument: A limit is unknown or its value is invalid.
+            NotSupported: A broker runs an older release.
+        """
+        request = pb.SetTenantLimitsRequest(tenant=tenant)
+        for name, value in changes.items():
+            if value is not None and (type(value) is not int or not 0 <= value < 1 << 63):
+                raise InvalidArgument(
+                    f"invalid {name} {value!r}; use a positive whole number, or 0 for no limit"
+                )
+            request.changes[name] = value or 0
+        reply = await invoke(self._transport, "SetTenantLimits", request, pb.TenantLimitsReply)
+        return read(TenantLimits, reply.limits)
+
+    async def usage(self, tenant: str) -> TenantUsage:
+        """Return how much of its limits a tenant uses.
+
+        Args:
+            tenant: The tenant's name.
+
+        Returns:
+            Its usage in this cluster. Rates and storage are a few seconds old.
+
+        Raises:
+            ResourceNotFound: The tenant does not exist.
+        """
+        request = pb.GetTenantRequest(tenant=tenant)
+        reply = await invoke(self._transport, "GetTenantUsage", request, pb.TenantUsageReply)
+        return read(TenantUsage, reply.usage)
 
 
 class Namespaces:

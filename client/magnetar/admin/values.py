@@ -54,6 +54,30 @@ class TenantLimits:
 
 
 @dataclass(frozen=True, slots=True)
+class TenantUsage:
+    """How much of its `TenantLimits` a tenant uses. None means that it is not measured.
+
+    Attributes:
+        publish_rate_messages: The rate in the last second. Each rate is measured only while it is
+            limited.
+        publish_rate_bytes: The same in bytes.
+        dispatch_rate_messages: The same for deliveries.
+        dispatch_rate_bytes: The same in bytes.
+        storage_bytes: The size of its topics. It is measured while the tenant has any limit.
+        topics: The number of its topics and queues, counting each partition.
+        users: The number of its stored users.
+    """
+
+    publish_rate_messages: int | None = None
+    publish_rate_bytes: int | None = None
+    dispatch_rate_messages: int | None = None
+    dispatch_rate_bytes: int | None = None
+    storage_bytes: int | None = None
+    topics: int = 0
+    users: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class NamespaceInfo:
     """A namespace.
 

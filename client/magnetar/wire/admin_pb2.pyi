@@ -608,6 +608,199 @@ class DeleteTenantRequest(_message.Message):
 Global___DeleteTenantRequest: _TypeAlias = DeleteTenantRequest  # noqa: Y015
 
 @_typing.final
+class TenantLimits(_message.Message):
+    """The value 0 means no limit."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PUBLISH_RATE_MESSAGES_FIELD_NUMBER: _builtins.int
+    PUBLISH_RATE_BYTES_FIELD_NUMBER: _builtins.int
+    DISPATCH_RATE_MESSAGES_FIELD_NUMBER: _builtins.int
+    DISPATCH_RATE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_STORAGE_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_TOPICS_FIELD_NUMBER: _builtins.int
+    MAX_CONNECTIONS_FIELD_NUMBER: _builtins.int
+    MAX_USERS_FIELD_NUMBER: _builtins.int
+    publish_rate_messages: _builtins.int
+    publish_rate_bytes: _builtins.int
+    dispatch_rate_messages: _builtins.int
+    dispatch_rate_bytes: _builtins.int
+    max_storage_bytes: _builtins.int
+    max_topics: _builtins.int
+    max_connections: _builtins.int
+    max_users: _builtins.int
+    def __init__(
+        self,
+        *,
+        publish_rate_messages: _builtins.int = ...,
+        publish_rate_bytes: _builtins.int = ...,
+        dispatch_rate_messages: _builtins.int = ...,
+        dispatch_rate_bytes: _builtins.int = ...,
+        max_storage_bytes: _builtins.int = ...,
+        max_topics: _builtins.int = ...,
+        max_connections: _builtins.int = ...,
+        max_users: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "max_connections", b"max_connections", "max_storage_bytes", b"max_storage_bytes", "max_topics", b"max_topics", "max_users", b"max_users", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TenantLimits: _TypeAlias = TenantLimits  # noqa: Y015
+
+@_typing.final
+class SetTenantLimitsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ChangesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    @_builtins.property
+    def changes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By the name of a field of TenantLimits. The other limits stay."""
+
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        changes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetTenantLimitsRequest: _TypeAlias = SetTenantLimitsRequest  # noqa: Y015
+
+@_typing.final
+class TenantLimitsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    LIMITS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def limits(self) -> Global___TenantLimits: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        limits: Global___TenantLimits | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "limits", b"limits"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "limits", b"limits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TenantLimitsReply: _TypeAlias = TenantLimitsReply  # noqa: Y015
+
+@_typing.final
+class TenantUsage(_message.Message):
+    """An absent field is not measured."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PUBLISH_RATE_MESSAGES_FIELD_NUMBER: _builtins.int
+    PUBLISH_RATE_BYTES_FIELD_NUMBER: _builtins.int
+    DISPATCH_RATE_MESSAGES_FIELD_NUMBER: _builtins.int
+    DISPATCH_RATE_BYTES_FIELD_NUMBER: _builtins.int
+    STORAGE_BYTES_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    publish_rate_messages: _builtins.int
+    publish_rate_bytes: _builtins.int
+    dispatch_rate_messages: _builtins.int
+    dispatch_rate_bytes: _builtins.int
+    storage_bytes: _builtins.int
+    topics: _builtins.int
+    users: _builtins.int
+    def __init__(
+        self,
+        *,
+        publish_rate_messages: _builtins.int | None = ...,
+        publish_rate_bytes: _builtins.int | None = ...,
+        dispatch_rate_messages: _builtins.int | None = ...,
+        dispatch_rate_bytes: _builtins.int | None = ...,
+        storage_bytes: _builtins.int | None = ...,
+        topics: _builtins.int = ...,
+        users: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes", "_dispatch_rate_messages", b"_dispatch_rate_messages", "_publish_rate_bytes", b"_publish_rate_bytes", "_publish_rate_messages", b"_publish_rate_messages", "_storage_bytes", b"_storage_bytes", "dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages", "storage_bytes", b"storage_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes", "_dispatch_rate_messages", b"_dispatch_rate_messages", "_publish_rate_bytes", b"_publish_rate_bytes", "_publish_rate_messages", b"_publish_rate_messages", "_storage_bytes", b"_storage_bytes", "dispatch_rate_bytes", b"dispatch_rate_bytes", "dispatch_rate_messages", b"dispatch_rate_messages", "publish_rate_bytes", b"publish_rate_bytes", "publish_rate_messages", b"publish_rate_messages", "storage_bytes", b"storage_bytes", "topics", b"topics", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__dispatch_rate_bytes: _TypeAlias = _typing.Literal["dispatch_rate_bytes"]  # noqa: Y015
+    _WhichOneofArgType__dispatch_rate_bytes: _TypeAlias = _typing.Literal["_dispatch_rate_bytes", b"_dispatch_rate_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__dispatch_rate_messages: _TypeAlias = _typing.Literal["dispatch_rate_messages"]  # noqa: Y015
+    _WhichOneofArgType__dispatch_rate_messages: _TypeAlias = _typing.Literal["_dispatch_rate_messages", b"_dispatch_rate_messages"]  # noqa: Y015
+    _WhichOneofReturnType__publish_rate_bytes: _TypeAlias = _typing.Literal["publish_rate_bytes"]  # noqa: Y015
+    _WhichOneofArgType__publish_rate_bytes: _TypeAlias = _typing.Literal["_publish_rate_bytes", b"_publish_rate_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__publish_rate_messages: _TypeAlias = _typing.Literal["publish_rate_messages"]  # noqa: Y015
+    _WhichOneofArgType__publish_rate_messages: _TypeAlias = _typing.Literal["_publish_rate_messages", b"_publish_rate_messages"]  # noqa: Y015
+    _WhichOneofReturnType__storage_bytes: _TypeAlias = _typing.Literal["storage_bytes"]  # noqa: Y015
+    _WhichOneofArgType__storage_bytes: _TypeAlias = _typing.Literal["_storage_bytes", b"_storage_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__dispatch_rate_bytes) -> _WhichOneofReturnType__dispatch_rate_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__dispatch_rate_messages) -> _WhichOneofReturnType__dispatch_rate_messages | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__publish_rate_bytes) -> _WhichOneofReturnType__publish_rate_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__publish_rate_messages) -> _WhichOneofReturnType__publish_rate_messages | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__storage_bytes) -> _WhichOneofReturnType__storage_bytes | None: ...
+
+Global___TenantUsage: _TypeAlias = TenantUsage  # noqa: Y015
+
+@_typing.final
+class TenantUsageReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    USAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def usage(self) -> Global___TenantUsage: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        usage: Global___TenantUsage | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "usage", b"usage"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "usage", b"usage"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TenantUsageReply: _TypeAlias = TenantUsageReply  # noqa: Y015
+
+@_typing.final
 class ListTenantsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

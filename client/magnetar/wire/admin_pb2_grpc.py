@@ -89,6 +89,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteTenantRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.GetTenantLimits = channel.unary_unary(
+                '/magnetar.v1.Admin/GetTenantLimits',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.FromString,
+                _registered_method=True)
+        self.SetTenantLimits = channel.unary_unary(
+                '/magnetar.v1.Admin/SetTenantLimits',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetTenantLimitsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.FromString,
+                _registered_method=True)
+        self.GetTenantUsage = channel.unary_unary(
+                '/magnetar.v1.Admin/GetTenantUsage',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TenantUsageReply.FromString,
+                _registered_method=True)
         self.CreateNamespace = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateNamespace',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateNamespaceRequest.SerializeToString,
@@ -664,6 +679,24 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeleteTenant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetTenantLimits(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetTenantLimits(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetTenantUsage(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1381,6 +1414,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteTenant,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteTenantRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'GetTenantLimits': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTenantLimits,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.SerializeToString,
+            ),
+            'SetTenantLimits': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTenantLimits,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetTenantLimitsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.SerializeToString,
+            ),
+            'GetTenantUsage': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTenantUsage,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TenantUsageReply.SerializeToString,
             ),
             'CreateNamespace': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateNamespace,
@@ -2185,6 +2233,87 @@ class Admin:
             '/magnetar.v1.Admin/DeleteTenant',
             magnetar_dot_wire_dot_admin__pb2.DeleteTenantRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTenantLimits(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetTenantLimits',
+            magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTenantLimits(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetTenantLimits',
+            magnetar_dot_wire_dot_admin__pb2.SetTenantLimitsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TenantLimitsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTenantUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetTenantUsage',
+            magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TenantUsageReply.FromString,
             options,
             channel_credentials,
             insecure,

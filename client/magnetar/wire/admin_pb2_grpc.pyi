@@ -50,6 +50,9 @@ class AdminStub:
     ListTenants: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]
     GetTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]
     DeleteTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTenantRequest, _admin_pb2.DoneReply]
+    GetTenantLimits: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantLimitsReply]
+    SetTenantLimits: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetTenantLimitsRequest, _admin_pb2.TenantLimitsReply]
+    GetTenantUsage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantUsageReply]
     CreateNamespace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateNamespaceRequest, _admin_pb2.NamespaceReply]
     ListNamespaces: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListNamespacesRequest, _admin_pb2.NamesReply]
     GetNamespace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetNamespaceRequest, _admin_pb2.NamespaceReply]
@@ -222,6 +225,9 @@ class AdminAsyncStub(AdminStub):
     ListTenants: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     DeleteTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTenantRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    GetTenantLimits: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantLimitsReply]  # type: ignore[assignment]
+    SetTenantLimits: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetTenantLimitsRequest, _admin_pb2.TenantLimitsReply]  # type: ignore[assignment]
+    GetTenantUsage: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantUsageReply]  # type: ignore[assignment]
     CreateNamespace: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateNamespaceRequest, _admin_pb2.NamespaceReply]  # type: ignore[assignment]
     ListNamespaces: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListNamespacesRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetNamespace: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetNamespaceRequest, _admin_pb2.NamespaceReply]  # type: ignore[assignment]
@@ -457,6 +463,27 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.DeleteTenantRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetTenantLimits(
+        self,
+        request: _admin_pb2.GetTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TenantLimitsReply, _abc.Awaitable[_admin_pb2.TenantLimitsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetTenantLimits(
+        self,
+        request: _admin_pb2.SetTenantLimitsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TenantLimitsReply, _abc.Awaitable[_admin_pb2.TenantLimitsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetTenantUsage(
+        self,
+        request: _admin_pb2.GetTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TenantUsageReply, _abc.Awaitable[_admin_pb2.TenantUsageReply]]: ...
 
     @_abc_1.abstractmethod
     def CreateNamespace(

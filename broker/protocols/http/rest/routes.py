@@ -20,6 +20,7 @@ from broker.protocols.http.rest import (
     schedule,
     schemas,
     subscriptions,
+    tenant_limits,
     tenants,
     topics,
     transactions,
@@ -30,7 +31,7 @@ from broker.protocols.http.rest.route import Route
 ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Publishing and consuming": messaging.ROUTES,
     "Clusters": clusters.ROUTES,
-    "Tenants and namespaces": tenants.ROUTES,
+    "Tenants and namespaces": (*tenants.ROUTES, *tenant_limits.ROUTES),
     "Transactions of Pulsar's clients": transactions.ROUTES,
     "Topics": topics.ROUTES,
     "Subscriptions": (*subscriptions.ROUTES, *backlogs.ROUTES),

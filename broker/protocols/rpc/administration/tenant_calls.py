@@ -16,6 +16,7 @@ from magnetar.wire import admin_pb2 as pb
 class TenantCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._tenants = administration.tenants
+        self._limits = administration.tenant_limits
         self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
         self._members = administration.members
@@ -39,6 +40,21 @@ class TenantCalls:
 
     async def DeleteTenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
         await self._tenants.delete_tenant(request.tenant)
+
+    async def GetTenantLimits(
+        self, request: pb.GetTenantRequest, reply: pb.TenantLimitsReply
+    ) -> None:
+        fill(reply.limits, await self._limits.get(request.tenant))
+
+    async def SetTenantLimits(
+        self, request: pb.SetTenantLimitsRequest, reply: pb.TenantLimitsReply
+    ) -> None:
+        fill(reply.limits, await self._limits.set(request.tenant, dict(request.changes)))
+
+    async def GetTenantUsage(
+        self, request: pb.GetTenantRequest, reply: pb.TenantUsageReply
+    ) -> None:
+        fill(reply.usage, await self._limits.usage(request.tenant))
 
     async def CreateNamespace(
         self, request: pb.CreateNamespaceRequest, reply: pb.NamespaceReply

@@ -6,11 +6,13 @@ from typing import Annotated
 
 import typer
 
+from magnetar.admin.policy_text import policy_changes
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
-from magnetar.cli.printing import dump, names, plain, record
+from magnetar.cli.printing import dump, names, plain, record, table
+from magnetar.errors import InvalidArgument
 
 app = typer.Typer(
     help="Manage tenants, the teams that share a cluster.",
@@ -80,3 +82,53 @@ def delete(tenant: Tenant, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) -> N
     confirm(yes, f"deletes the tenant {tenant}", tenant)
     with administration(url) as admin:
         admin.tenants.delete(tenant)
+
+
+@app.command()
+@with_json_switch
+def limits(
+    tenant: Tenant, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
+    """Show a tenant's limits, and how much of them it uses."""
+    with administration(url) as admin:
+        found, usage = plain(admin.tenants.get_limits(tenant)), plain(admin.tenants.usage(tenant))
+    if output.structured:
+        dump(output, {"limits": found, "usage": usage})
+        return
+    used = {name: amount for name, amount in usage.items() if amount is not None}
+    rows = (
+        {"limit": name, "value": value or "none", "used": used.get(name.removeprefix("max_"), "")}
+        for name, value in found.items()
+    )
+    table(rows, "no limits")
+
+
+@app.command("set-limits")
+@with_json_switch
+def set_limits(
+    tenant: Tenant,
+    changes: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="NAME=VALUE...", help="Limit to set; 0 or an empty value removes it."
+        ),
+    ],
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Limit a whole tenant's rates, storage, topics, connections or users.
+
+    `magnetar admin tenants limits` lists the names.
+
+    \b
+    magnetar admin tenants set-limits shop publish_rate_messages=5000 max_topics=200
+    magnetar admin tenants set-limits shop max_storage_bytes=50_000_000_000
+    """
+    wanted: dict[str, int | None] = {}
+    for name, value in policy_changes(changes).items():
+        if isinstance(value, str):
+            raise InvalidArgument(f"invalid {name} {value!r}; use a whole number, without a unit")
+        wanted[name] = value
+    with administration(url) as admin:
+        found = admin.tenants.set_limits(tenant, wanted)
+    dump(output, found) if output.structured else record(plain(found))

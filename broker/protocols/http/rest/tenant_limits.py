@@ -1,0 +1,81 @@
+"""Routes for the limits of a whole tenant. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Final
+
+from pydantic import ConfigDict, StrictInt
+
+from broker.protocols.http.rest.models import Model
+from broker.protocols.http.rest.route import Call, Route
+
+TENANT: Final = "/admin/v2/tenants/{tenant}"
+
+
+class TenantLimits(Model):
+    """The limits of a whole tenant. The value 0 means no limit. A change keeps absent ones."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    publish_rate_messages: StrictInt | None = None
+    publish_rate_bytes: StrictInt | None = None
+    dispatch_rate_messages: StrictInt | None = None
+    dispatch_rate_bytes: StrictInt | None = None
+    max_storage_bytes: StrictInt | None = None
+    max_topics: StrictInt | None = None
+    max_connections: StrictInt | None = None
+    max_users: StrictInt | None = None
+
+
+class TenantUsage(Model):
+    """A rate is measured while it is limited, and storage while the tenant has any limit."""
+
+    publish_rate_messages: int | None
+    publish_rate_bytes: int | None
+    dispatch_rate_messages: int | None
+    dispatch_rate_bytes: int | None
+    storage_bytes: int | None
+    topics: int
+    users: int
+
+
+async def _get(call: Call) -> TenantLimits:
+    return TenantLimits(**asdict(await call.administration.tenant_limits.get(call.path["tenant"])))
+
+
+async def _set(call: Call) -> None:
+    changes = {name: value for name, value in call.body if value is not None}
+    await call.administration.tenant_limits.set(call.path["tenant"], changes)
+
+
+async def _usage(call: Call) -> TenantUsage:
+    return TenantUsage(**asdict(await call.administration.tenant_limits.usage(call.path["tenant"])))
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        f"{TENANT}/limits",
+        "tenants.get",
+        "Get a tenant's limits",
+        _get,
+        response=TenantLimits,
+    ),
+    Route(
+        "POST",
+        f"{TENANT}/limits",
+        "tenants.update",
+        "Change a tenant's limits",
+        _set,
+        body=TenantLimits,
+    ),
+    Route(
+        "GET",
+        f"{TENANT}/usage",
+        "tenants.get",
+        "Get how much of its limits a tenant uses",
+        _usage,
+        response=TenantUsage,
+    ),
+)
