@@ -1047,7 +1047,8 @@ class AuthenticationLimits:
         1,
         100_000,
         "Maximum number of checks in progress per provider. Further clients get a retryable error."
-        " For stored users, the tenants with checks in progress get equal shares.",
+        " For stored users, the tenants with checks in progress get equal shares, and so do a"
+        " tenant's client addresses.",
     )
     timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
     hashing_threads: int = setting(
@@ -1068,6 +1069,13 @@ class AuthenticationLimits:
         0,
         600,
         "How long a refused password is refused again without a new check. 0 turns this off.",
+    )
+    max_signature_skew_s: int = setting(
+        50_700,
+        10,
+        172_800,
+        "How far the time that an access key has signed may be from UTC. RocketMQ's clients sign"
+        " their local time, so the default allows every time zone and five minutes more.",
     )
 
 
@@ -1117,6 +1125,7 @@ class AccessSettings:
     replication_roles: tuple[str, ...] = ()
     protect_limits: bool = False
     authorization_plugin: str = ""
+    secrets_key: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -137,6 +137,7 @@ services:
       MAGNETAR_BROKER_METRICS_ROLE: prometheus
       MAGNETAR_BROKER_PROTECT_LIMITS: "true"
       MAGNETAR_BROKER_TOKEN_KEY: /secrets/token.key
+      MAGNETAR_BROKER_SECRETS_KEY: /secrets/secrets.key
       MAGNETAR_BROKER_METADATA_CREDENTIALS: /secrets/metadata.login
     volumes: ["secrets:/secrets:ro"]
     depends_on:

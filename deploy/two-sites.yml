@@ -84,7 +84,7 @@ services:
 
   east-broker:
     <<: *node
-    entrypoint: [magnetar, broker, --id=east-broker, --advertised=east-broker]
+    entrypoint: [magnetar, broker, --id=east-broker, --advertised=east-broker, --secrets-key=/secrets/secrets.key]
     networks: [east, wan]
     ports: ["127.0.0.1:${MAGNETAR_EAST_PORT:-6660}:6650", "127.0.0.1:${MAGNETAR_EAST_HTTP_PORT:-8060}:8000"]
     depends_on: { east-zookeeper: *healthy, east-bookie: *healthy }
@@ -109,7 +109,7 @@ services:
 
   west-broker:
     <<: *node
-    entrypoint: [magnetar, broker, --id=west-broker, --advertised=west-broker]
+    entrypoint: [magnetar, broker, --id=west-broker, --advertised=west-broker, --secrets-key=/secrets/secrets.key]
     networks: [west, wan]
     ports: ["127.0.0.1:${MAGNETAR_WEST_PORT:-6670}:6650", "127.0.0.1:${MAGNETAR_WEST_HTTP_PORT:-8070}:8000"]
     depends_on: { west-zookeeper: *healthy, west-bookie: *healthy }

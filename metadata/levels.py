@@ -87,6 +87,8 @@ REPLICATED_VALUES: Final = 13
 """The format version from which clusters compare and exchange the values of compacted topics."""
 STORED_USERS: Final = 13
 """The format version that adds the users that are stored in the cluster."""
+ACCESS_KEYS: Final = 13
+"""The format version that adds the access keys of stored users."""
 ACLS: Final = 13
 """The format version from which namespaces store ACLs, and brokers obey them."""
 TENANT_LIMITS: Final = 13

@@ -5,6 +5,8 @@
     /held-level                                 the data format in use before a rolling upgrade
     /users/cluster/BB/USER                      a user of the cluster
     /users/tenants/TENANT/BB/USER               a user of a tenant
+    /access-keys/cluster/BB/HASH                which user of the cluster has an access key
+    /access-keys/tenants/TENANT/BB/HASH         the same for a tenant
     /peers                                      this cluster's name, and its peers
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
@@ -45,6 +47,7 @@ id is split into three parts, so that no list of children approaches the packet 
 
 from __future__ import annotations
 
+import hashlib
 import zlib
 from functools import lru_cache
 from hashlib import blake2b
@@ -212,6 +215,17 @@ def users_of(tenant_name: str) -> str:
 
 def user(tenant_name: str, name: str) -> str:
     return f"{users_of(tenant_name)}/{zlib.crc32(name.encode()) & 0xFF:02x}/{encode_name(name)}"
+
+
+def access_keys_of(tenant_name: str) -> str:
+    """Return the folder of the index of a tenant's access keys, or of the cluster's."""
+    return f"/access-keys/{f'tenants/{encode_name(tenant_name)}' if tenant_name else 'cluster'}"
+
+
+def access_key(tenant_name: str, name: str) -> str:
+    """Return the path of an index entry. It is a hash, because a client may give a token here."""
+    digest = hashlib.sha256(name.encode()).hexdigest()
+    return f"{access_keys_of(tenant_name)}/{digest[:2]}/{digest[2:]}"
 
 
 def operation(key: str) -> str:

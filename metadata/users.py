@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
 
-from magnetar.errors import NotEmpty, NotFound
+from magnetar.errors import BadVersion, NotEmpty, NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
@@ -41,6 +41,16 @@ class Password:
 
 
 @dataclass(frozen=True, slots=True)
+class AccessKeyRecord:
+    """An access key. `serial` distinguishes it from an earlier key of the same name."""
+
+    name: str
+    serial: str
+    encrypted_by: str = ""
+    encrypted_secret: bytes = field(default=b"", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
 class UserRecord:
     """A user. `passwords` has the current password and, during a rotation, the previous one."""
 
@@ -48,7 +58,11 @@ class UserRecord:
     name: str
     groups: tuple[str, ...] = ()
     passwords: tuple[Password, ...] = ()
+    access_keys: tuple[AccessKeyRecord, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+
+    def access_key(self, name: str) -> AccessKeyRecord | None:
+        return next((one for one in self.access_keys if one.name == name), None)
 
     def verifiers(self, mechanism: str) -> tuple[Verifier, ...]:
         """Return the valid verifiers of a mechanism, the current one first."""
@@ -60,15 +74,26 @@ def encode_user(record: UserRecord) -> bytes:
         {"verifiers": [*map(_verifier_fields, one.verifiers)], "imported_hash": one.imported_hash}
         for one in record.passwords
     ]
+    keys: list[Json] = [*map(_access_key_fields, record.access_keys)]
     return encode_record(
         {
             "tenant": record.tenant,
             "name": record.name,
             "groups": [*record.groups],
             "passwords": passwords,
+            **({"access_keys": keys} if keys else {}),
         },
         record.unknown_fields,
     )
+
+
+def _access_key_fields(key: AccessKeyRecord) -> Json:
+    return {
+        "name": key.name,
+        "serial": key.serial,
+        "encrypted_by": key.encrypted_by,
+        "encrypted_secret": b64encode(key.encrypted_secret).decode(),
+    }
 
 
 def _verifier_fields(verifier: Verifier) -> Json:
@@ -92,6 +117,7 @@ def decode_user(value: bytes) -> UserRecord:
         reader.text("name"),
         reader.texts("groups"),
         tuple(map(_password, reader.items("passwords"))),
+        tuple(map(_access_key, reader.items("access_keys"))),
         reader.rest(),
     )
 
@@ -103,20 +129,39 @@ def _password(fields: Any) -> Password:
 
 def _verifier(fields: Any) -> Verifier:
     reader = RecordReader.nested("verifier", fields)
-
-    def binary(name: str) -> bytes:
-        try:
-            return b64decode(reader.text(name), validate=True)
-        except ValueError:
-            raise reader.malformed(name) from None
-
     return Verifier(
         reader.text("mechanism"),
         reader.number("iterations"),
-        binary("salt"),
-        binary("stored_key"),
-        binary("server_key"),
+        _binary(reader, "salt"),
+        _binary(reader, "stored_key"),
+        _binary(reader, "server_key"),
     )
+
+
+def _access_key(fields: Any) -> AccessKeyRecord:
+    reader = RecordReader.nested("access key", fields)
+    return AccessKeyRecord(
+        reader.text("name"),
+        reader.text("serial"),
+        reader.text("encrypted_by"),
+        _binary(reader, "encrypted_secret"),
+    )
+
+
+def _binary(reader: RecordReader, name: str) -> bytes:
+    try:
+        return b64decode(reader.text(name), validate=True)
+    except ValueError:
+        raise reader.malformed(name) from None
+
+
+def encode_key_owner(user: str) -> bytes:
+    return encode_record({"user": user})
+
+
+def decode_key_owner(value: bytes) -> str:
+    """Return the user that an entry of the index of access keys names."""
+    return RecordReader("access key", value).text("user")
 
 
 def _batches(names: list[str]) -> list[list[str]]:
@@ -160,7 +205,10 @@ class UserRepository:
 
     async def delete_all(self, tenant: str, is_gone: Callable[[], Awaitable[bool]]) -> None:
         """Delete the users of a deleted tenant. Stops as soon as `is_gone` returns False."""
-        folder = paths.users_of(tenant)
+        for folder in (paths.users_of(tenant), paths.access_keys_of(tenant)):
+            await self._delete_folder(folder, is_gone)
+
+    async def _delete_folder(self, folder: str, is_gone: Callable[[], Awaitable[bool]]) -> None:
         for bucket in await child_names(self._store, folder):
             names = await child_names(self._store, f"{folder}/{bucket}")
             if not await is_gone():
@@ -173,6 +221,45 @@ class UserRepository:
     async def _remove(self, path: str) -> None:
         with suppress(NotFound, NotEmpty):
             await delete_settled(self._store, path)
+
+    async def key_owner(self, tenant: str, access_key: str) -> tuple[str, int | None]:
+        """Return the user that the index names for a key and the entry's version, or ("", None).
+
+        An entry is void unless that user's record has the key.
+        """
+        try:
+            stored = await self._store.get(paths.access_key(tenant, access_key))
+        except NotFound:
+            return "", None
+        return decode_key_owner(stored.value), stored.version
+
+    async def key_owners(self, tenant: str) -> Sequence[str]:
+        """Return the sorted users that the index of a tenant's access keys names."""
+        folder, owners = paths.access_keys_of(tenant), set()
+        for bucket in await child_names(self._store, folder):
+            for name in await child_names(self._store, f"{folder}/{bucket}"):
+                with suppress(NotFound):
+                    stored = await self._store.get(f"{folder}/{bucket}/{name}")
+                    owners.add(decode_key_owner(stored.value))
+        return sorted(owners)
+
+    async def put_key_owner(
+        self, tenant: str, access_key: str, user: str, version: int | None
+    ) -> None:
+        """Write an entry of the index. Raises AlreadyExists or BadVersion."""
+        path, value = paths.access_key(tenant, access_key), encode_key_owner(user)
+        if version is None:
+            await create_settled(self._store, path, value)
+            return
+        try:
+            await put_settled(self._store, path, value, version)
+        except NotFound:
+            raise BadVersion(f"{path} was deleted concurrently") from None
+
+    async def delete_key_owner(self, tenant: str, access_key: str, version: int) -> None:
+        """Delete an entry of the index, unless it has changed."""
+        with suppress(NotFound, BadVersion):
+            await delete_settled(self._store, paths.access_key(tenant, access_key), version)
 
     async def tenants(self) -> frozenset[str]:
         """Return the tenants that have a folder of users."""

@@ -14,7 +14,7 @@ import secrets
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -364,6 +364,19 @@ async def _note_restore(data: Path, store: MetadataStore, clock: Clock) -> None:
     renew_identity(data)
 
 
+def _with_secrets_key(security: Security, data: Path) -> Security:
+    """Make a file in the data folder the default of `--secrets-key`, and create it if necessary."""
+    if security.access.secrets_key:
+        return security
+    file = data / "secrets.key"
+    try:
+        if not file.exists():
+            write_durably(file, f"{secrets.token_hex(32)}\n".encode(), 0o600)
+    except OSError as error:
+        _log.warning("cannot create %s, so access keys will not work: %s", file, error)
+    return replace(security, access=replace(security.access, secrets_key=str(file)))
+
+
 @asynccontextmanager
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Run a metadata store, a bookie and a broker in one process.
@@ -399,7 +412,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
             advertised=settings.advertised,
             broker_id="standalone",
             settings=settings.settings,
-            security=settings.security,
+            security=_with_secrets_key(settings.security, settings.data),
             pulsar_port=settings.pulsar_port,
             kafka_port=settings.kafka_port,
             amqp_port=settings.amqp_port,

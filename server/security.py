@@ -143,6 +143,7 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
         replication_roles=repeated("replication_role"),
         protect_limits=options["protect_limits"],
         authorization_plugin=options["authorization_provider"],
+        secrets_key=options.get("secrets_key", ""),
     )
 
 

@@ -16,6 +16,7 @@ Modules, in reading order:
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users
 - `passwords`: hashes their passwords
+- `secret_cipher`: encrypts the secrets of their access keys
 - `imported_hashes`: checks the password hashes of other systems
 - `record_cache`: a cache of metadata records, invalidated by watches
 - `clusters`: names this cluster, and registers peer clusters for geo-replication

@@ -52,6 +52,9 @@ class RecordCache(Generic[Value]):
     def __len__(self) -> int:
         return len(self._cache)
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._cache
+
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Register a callback for when a cached record changes, or may have changed."""
         key = self._next_callback
@@ -62,6 +65,12 @@ class RecordCache(Generic[Value]):
             self._callbacks.pop(key, None)
 
         return cancel
+
+    def invalidate(self, name: str) -> None:
+        """Make the next `get` read a record that has just changed, before its watch has fired."""
+        if (entry := self._cache.get(name)) is not None:
+            entry.changes += 1
+            entry.value = None
 
     def stop(self) -> None:
         """Cancel all watches and remove the `on_change` callbacks."""

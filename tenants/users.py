@@ -3,42 +3,54 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import unicodedata
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
 from random import Random, SystemRandom
 from typing import Final
 
 from magnetar.abridge import quoted
-from magnetar.admin.values import UserInfo
+from magnetar.admin.values import AccessKey, UserInfo
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
     InvalidArgument,
+    InvalidFrame,
     NotFound,
     NotSupported,
     ResourceExists,
     ResourceNotFound,
 )
 from magnetar.topic import check_name
-from metadata.levels import STORED_USERS
-from metadata.store import MetadataStore
+from metadata import paths
+from metadata.levels import ACCESS_KEYS, STORED_USERS
+from metadata.store import MetadataStore, child_names
 from metadata.tenants import TenantRepository
-from metadata.users import Password, UserRecord, UserRepository, Verifier
+from metadata.users import AccessKeyRecord, Password, UserRecord, UserRepository, Verifier
 from tenants.administration import change_in_order, tenant_not_found
 from tenants.imported_hashes import matcher_of
 from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
 from tenants.roles import TENANT_PREFIX, check_roles
+from tenants.secret_cipher import SecretCipher
+from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
 
 MAX_NAME_BYTES: Final = 256
 MAX_GROUPS: Final = 16
 """With `MAX_NAME_BYTES`, this bounds the header in which brokers forward a caller's roles."""
 MAX_CACHED: Final = 250_000
-"""The maximum number of cached names. A login with a plain name looks up two."""
+"""The maximum number of cached users, of access keys, and of lists of their names."""
+MAX_UNSEEN_USERS: Final = 16
+"""How many users of other brokers a cached count may lack. Nearer to a limit, users are listed."""
+MAX_ACCESS_KEYS: Final = 2
+MIN_SECRET_CHARACTERS: Final = 6
+MAX_SECRET_CHARACTERS: Final = 1_024
+_ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_.@+=-]{1,128}")
 
 
 def user_name(name: str) -> str:
@@ -55,6 +67,24 @@ def user_name(name: str) -> str:
 
 def _is_name(text: str) -> bool:
     return text.isprintable() and text == text.strip() and 0 < len(text.encode()) <= MAX_NAME_BYTES
+
+
+def is_access_key(text: str) -> bool:
+    """Return whether a text can be an access key. One with exactly two dots is a token."""
+    return bool(_ACCESS_KEY.fullmatch(text)) and text.count(".") != 2
+
+
+def _check_access_key(key: AccessKey) -> None:
+    if not is_access_key(key.access_key):  # it is not quoted, because it may be the secret
+        raise InvalidArgument(
+            "invalid access key; use 1 to 128 letters, digits and _.@+=-, but not exactly two dots"
+        )
+    secret = key.secret_key
+    if not (MIN_SECRET_CHARACTERS <= len(secret) <= MAX_SECRET_CHARACTERS and secret.isprintable()):
+        raise InvalidArgument(
+            f"invalid secret key; use {MIN_SECRET_CHARACTERS} to {MAX_SECRET_CHARACTERS:,}"
+            " printable characters"
+        )
 
 
 def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
@@ -74,8 +104,9 @@ def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
 def user_info(record: UserRecord) -> UserInfo:
     """Return what an administrator may see of a user."""
     mechanisms = tuple(one.mechanism for first in record.passwords[:1] for one in first.verifiers)
+    keys = tuple(one.name for one in record.access_keys)
     return UserInfo(
-        record.tenant, record.name, record.groups, mechanisms, len(record.passwords) > 1
+        record.tenant, record.name, record.groups, mechanisms, len(record.passwords) > 1, keys
     )
 
 
@@ -87,8 +118,16 @@ class UserAdministration:
     """
 
     def __init__(
-        self, store: MetadataStore, level: Callable[[], int], random: Random | None = None
+        self,
+        store: MetadataStore,
+        level: Callable[[], int],
+        random: Random | None = None,
+        *,
+        cipher: SecretCipher | None = None,
+        cache: UserCache | None = None,
     ) -> None:
+        self._cache = cache
+        self._cipher = cipher or SecretCipher()
         self._random = random or SystemRandom()
         self._thread = ThreadPoolExecutor(1, "new-passwords")
         self._store = store
@@ -106,7 +145,7 @@ class UserAdministration:
     ) -> UserRecord:
         """Create a user with either a password or the hash of another system.
 
-        Raises ResourceExists, or NotSupported during an upgrade.
+        Raises ResourceExists, InvalidArgument at `max_users`, or NotSupported during an upgrade.
         """
         record = UserRecord(tenant, user_name(name), _checked_groups(groups))
         if not imported_hash:
@@ -129,10 +168,15 @@ class UserAdministration:
 
     async def delete(self, tenant: str, name: str) -> None:
         await self._check_tenant(tenant)
+        keys: tuple[AccessKeyRecord, ...] = ()
         try:
+            with suppress(InvalidFrame):  # a damaged user can still be deleted
+                keys = (await self._users.get(tenant, user_name(name)))[0].access_keys
             await self._users.delete(tenant, user_name(name))
         except NotFound:
             raise _user_not_found(tenant, name) from None
+        for one in keys:
+            await self._unindex(tenant, one.name)
 
     async def set_password(
         self, tenant: str, name: str, password: str, *, keep_previous: bool = False
@@ -205,6 +249,111 @@ class UserAdministration:
 
         return await self._change(tenant, name, change)
 
+    async def create_access_key(
+        self, tenant: str, name: str, access_key: str = "", secret_key: str = ""
+    ) -> AccessKey:
+        """Give a user an access key. Without `access_key` and `secret_key`, both are random.
+
+        Raises ResourceExists, or NotSupported during an upgrade or without `--secrets-key`.
+        """
+        if self._level() < ACCESS_KEYS:
+            raise NotSupported(
+                "cannot create an access key during an upgrade, because older brokers would refuse"
+                " it; try again ten minutes after all brokers were upgraded"
+            )
+        random, made = self._random, AccessKey(access_key, secret_key)
+        if not access_key and not secret_key:
+            made = AccessKey(f"AK{random.randbytes(10).hex().upper()}", random.randbytes(24).hex())
+        _check_access_key(made)
+        key = AccessKeyRecord(made.access_key, random.randbytes(8).hex())
+        exists = ResourceExists(
+            f"access key {quoted(key.name)} already exists in {_place(tenant)}; delete it first"
+        )
+
+        async def add(record: UserRecord) -> UserRecord:
+            if record.access_key(key.name):
+                raise exists
+            if len(record.access_keys) >= MAX_ACCESS_KEYS:
+                raise InvalidArgument(
+                    f"user {quoted(name)} already has {MAX_ACCESS_KEYS} access keys; delete one"
+                )
+            encrypted = self._cipher.encrypt(record, key, made.secret_key.encode(), random)
+            return replace(record, access_keys=(*record.access_keys, encrypted))
+
+        async def index() -> bool:
+            owner, version = await self._users.key_owner(tenant, key.name)
+            if owner != user.name and await self._has_key(tenant, owner, key.name):
+                return False
+            await self._users.put_key_owner(tenant, key.name, user.name, version)
+            return True
+
+        # The record comes first, because a concurrent call may replace an entry that is void.
+        user = await self._change(tenant, name, add)
+        if not await change_in_order(self._store, index, f"access keys of {_place(tenant)}"):
+            await self.delete_access_key(tenant, name, key.name)
+            raise exists
+        return made
+
+    async def delete_access_key(self, tenant: str, name: str, access_key: str) -> UserRecord:
+        """Remove one of a user's access keys. Raises ResourceNotFound if it has no such key."""
+
+        async def change(record: UserRecord) -> UserRecord:
+            if (key := record.access_key(access_key)) is None:
+                raise ResourceNotFound(
+                    f"user {quoted(name)} has no such access key; get the user to see its keys"
+                )
+            return replace(record, access_keys=tuple(x for x in record.access_keys if x != key))
+
+        changed = await self._change(tenant, name, change)
+        await self._unindex(tenant, access_key)
+        return changed
+
+    async def reencrypt_access_keys(self) -> int:
+        """Encrypt the secrets of all tenants with the current key, and return how many changed.
+
+        Raises NotSupported, after it has done the others, if a secret cannot be decrypted.
+        """
+        cipher, count = self._cipher, 0
+        current_id = cipher.current_id()
+        problems: dict[tuple[str, str, str], str] = {}
+
+        def renewed(user: UserRecord, key: AccessKeyRecord) -> AccessKeyRecord:
+            try:
+                if key.encrypted_by != current_id:
+                    return cipher.encrypt(user, key, cipher.decrypt(user, key), self._random)
+            except NotSupported as error:
+                whose = f"user {quoted(user.name)} of {_place(user.tenant)}"
+                problems[user.tenant, user.name, key.name] = f"{whose}: {error}"
+            return key
+
+        async def change(user: UserRecord) -> UserRecord:
+            return replace(user, access_keys=tuple(renewed(user, x) for x in user.access_keys))
+
+        for tenant in ("", *sorted(await self._users.tenants())):
+            for name in await self._users.key_owners(tenant):
+                with suppress(ResourceNotFound):
+                    keys = (await self.get(tenant, name)).access_keys
+                    if outdated := sum(one.encrypted_by != current_id for one in keys):
+                        await self._change(tenant, name, change)
+                        count += outdated
+        if problems:
+            raise NotSupported(
+                f"access keys that were left unchanged: {len(problems):,}, such as that of"
+                f" {min(problems.values())}"
+            )
+        return count
+
+    async def _has_key(self, tenant: str, name: str, access_key: str) -> bool:
+        try:
+            return bool(name and (await self._users.get(tenant, name))[0].access_key(access_key))
+        except NotFound:
+            return False
+
+    async def _unindex(self, tenant: str, access_key: str) -> None:
+        owner, version = await self._users.key_owner(tenant, access_key)
+        if version is not None and not await self._has_key(tenant, owner, access_key):
+            await self._users.delete_key_owner(tenant, access_key, version)
+
     async def _derive(self, password: str, like: Password | None = None) -> Password:
         work = self._thread.submit(derive_password, password, self._random, like)
         return await asyncio.wrap_future(work)
@@ -215,13 +364,21 @@ class UserAdministration:
                 "cannot create a user during an upgrade, because older brokers would refuse its"
                 " logins; try again ten minutes after all brokers were upgraded"
             )
-        await self._check_tenant(record.tenant)
-        try:
-            await self._users.put(record, None)
-        except AlreadyExists:
-            raise ResourceExists(
-                f"user {quoted(record.name)} already exists in {_place(record.tenant)}"
-            ) from None
+        limit = (await self._check_tenant(record.tenant)).max_users
+
+        async def put() -> None:
+            if limit:
+                await self._check_room(record, limit)
+            try:
+                await self._users.put(record, None)
+            except AlreadyExists:
+                raise ResourceExists(
+                    f"user {quoted(record.name)} already exists in {_place(record.tenant)}"
+                ) from None
+            if self._cache:
+                self._cache.note_created(record.tenant, record.name)
+
+        await (change_in_order(self._store, put, f"users of {record.tenant}") if limit else put())
         try:
             await self._check_tenant(record.tenant)
         except ResourceNotFound:  # it was deleted meanwhile
@@ -229,6 +386,17 @@ class UserAdministration:
                 await self._users.delete(record.tenant, record.name)
             raise
         return record
+
+    async def _check_room(self, new: UserRecord, limit: int) -> None:
+        """Raise InvalidArgument if the tenant is at its limit, unless the user already exists."""
+        if self._cache and await self._cache.count(new.tenant) + MAX_UNSEEN_USERS < limit:
+            return
+        names = await self._users.list(new.tenant)
+        if len(names) >= limit and new.name not in names:
+            raise InvalidArgument(
+                f"tenant {new.tenant} has {len(names):,} users, and its max_users is {limit:,};"
+                " delete a user, or ask the cluster's operator to raise the limit"
+            )
 
     async def _change(
         self, tenant: str, name: str, change: Callable[[UserRecord], Awaitable[UserRecord]]
@@ -258,13 +426,15 @@ class UserAdministration:
         except NotFound:
             raise _user_not_found(tenant, name) from None
 
-    async def _check_tenant(self, tenant: str) -> None:
-        if tenant:
-            check_name(tenant, "tenant")
-            try:
-                await self._tenants.get(tenant)
-            except NotFound:
-                raise tenant_not_found(tenant) from None
+    async def _check_tenant(self, tenant: str) -> TenantLimits:
+        """Return the tenant's limits. Raises ResourceNotFound if it does not exist."""
+        if not tenant:
+            return NO_LIMITS
+        check_name(tenant, "tenant")
+        try:
+            return limits_of((await self._tenants.get(tenant))[0])
+        except NotFound:
+            raise tenant_not_found(tenant) from None
 
 
 def _others(password: Password, mechanism: str) -> tuple[Verifier, ...]:
@@ -282,18 +452,27 @@ def _user_not_found(tenant: str, name: str) -> ResourceNotFound:
 
 
 class UserCache:
-    """Caches users and their absence, and keeps them current through metadata watches.
+    """Caches users and the index of their access keys, and follows changes through watches.
 
+    An unknown name takes no entry and no watch: it is missing from the cached names of its bucket.
     The methods raise the metadata store's error if a record cannot be read.
     """
 
     def __init__(self, store: MetadataStore) -> None:
+        self._store = store
         self._users = UserRepository(store)
         self._records: RecordCache[tuple[UserRecord | None]] = RecordCache(MAX_CACHED)
         self._callbacks: list[Callable[[], None]] = []
         self._records.on_change(self._changed)
         self._records.on_dropped = self._changed
+        self._key_owners: RecordCache[str] = RecordCache(MAX_CACHED)
+        self._buckets: RecordCache[frozenset[str]] = RecordCache(MAX_CACHED)
         self._tenants: RecordCache[frozenset[str]] = RecordCache(1)
+        self.version = 0
+        """Increases when the answer to an earlier lookup of a user may have changed."""
+        for names in (self._buckets, self._tenants):
+            names.on_change(self._next_version)
+            names.on_dropped = self._next_version
 
     async def get(self, tenant: str, name: str) -> UserRecord | None:
         async def read() -> tuple[UserRecord | None]:
@@ -302,10 +481,44 @@ class UserCache:
             except NotFound:
                 return (None,)
 
-        (record,) = await self._records.get(
-            f"{tenant}/{name}", read, lambda callback: self._users.watch(tenant, name, callback)
-        )
+        key = f"{tenant}/{name}"
+        if key not in self._records and not await self._exists(tenant, paths.user(tenant, name)):
+            return None
+        (record,) = await self._records.get(key, read, partial(self._users.watch, tenant, name))
         return record
+
+    async def access_key(self, tenant: str, name: str) -> tuple[UserRecord, AccessKeyRecord] | None:
+        """Return an access key of a tenant or of the cluster, with its user."""
+
+        async def read() -> str:
+            return (await self._users.key_owner(tenant, name))[0]
+
+        if not await self._exists(tenant, path := paths.access_key(tenant, name)):
+            return None
+        owner = await self._key_owners.get(path, read, partial(self._store.watch, path))
+        user = await self.get(tenant, owner) if owner else None
+        return (user, key) if user and (key := user.access_key(name)) else None
+
+    async def count(self, tenant: str) -> int:
+        """Return the number of a tenant's users. Only the buckets that have changed are read."""
+        folder = paths.users_of(tenant)
+        return sum([len(await self._names(f"{folder}/{x}")) for x in await self._names(folder)])
+
+    def note_created(self, tenant: str, name: str) -> None:
+        """Make a user that this broker has created visible at once."""
+        self._tenants.invalidate("")
+        for folder in (paths.users_of(tenant), paths.user(tenant, name).rpartition("/")[0]):
+            self._buckets.invalidate(folder)
+
+    async def _exists(self, tenant: str, path: str) -> bool:
+        bucket, _, name = path.rpartition("/")
+        return (not tenant or tenant in await self.tenants()) and name in await self._names(bucket)
+
+    async def _names(self, folder: str) -> frozenset[str]:
+        async def read() -> frozenset[str]:
+            return frozenset(await child_names(self._store, folder))
+
+        return await self._buckets.get(folder, read, partial(self._store.watch, folder))
 
     async def tenants(self) -> frozenset[str]:
         """Return the tenants in which a user was ever created."""
@@ -333,9 +546,13 @@ class UserCache:
     def stop(self) -> None:
         """Cancel all watches."""
         self._callbacks.clear()
-        self._records.stop()
-        self._tenants.stop()
+        for cache in (self._records, self._key_owners, self._buckets, self._tenants):
+            cache.stop()
+
+    def _next_version(self) -> None:
+        self.version += 1
 
     def _changed(self) -> None:
+        self._next_version()
         for callback in self._callbacks:
             callback()

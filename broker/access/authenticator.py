@@ -121,7 +121,7 @@ class Authenticator:
     async def _check(self, credentials: Credentials, peer: str, password_key: str) -> Identity:
         try:
             for name in self._providers:
-                if identity := await self._identify_with(name, credentials):
+                if identity := await self._identify_with(name, credentials, peer):
                     until_s = self._clock.monotonic_s() + self._limits.cache_s
                     self._cache[credentials] = until_s, identity
                     self._wrong.forget(password_key)
@@ -134,11 +134,13 @@ class Authenticator:
         finally:
             del self._checks[credentials]
 
-    async def _identify_with(self, name: str, credentials: Credentials) -> Identity | None:
+    async def _identify_with(
+        self, name: str, credentials: Credentials, peer: str
+    ) -> Identity | None:
         limits, provider = self._limits, self._providers[name]
         if not provider.accepts(credentials):
             return None
-        # The stored users' provider applies the limit itself, per tenant.
+        # The stored users' provider applies the limit itself, per tenant and address.
         if self._pending[name] >= limits.pending and provider is not self._stored:
             raise self._failed(
                 name, f"{limits.pending:,} checks are in progress (setting authentication.pending)"
@@ -146,7 +148,10 @@ class Authenticator:
         self._pending[name] += 1
         try:
             async with asyncio.timeout(limits.timeout_s):
-                identity = await provider.identify(credentials)
+                if isinstance(provider, StoredUsersProvider):
+                    identity = await provider.identify(credentials, peer)
+                else:
+                    identity = await provider.identify(credentials)
             if identity is not None and not (isinstance(identity, Identity) and identity.role):
                 raise TypeError("a provider must return None, or an Identity with a role")
             return identity

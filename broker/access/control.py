@@ -21,6 +21,7 @@ from broker.access.rules import (
     Resource,
 )
 from broker.access.scram_guard import ScramGuard
+from broker.access.signatures import Signatures, Signed
 from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import NotPermitted, Principal
 from broker.settings import AuthenticationLimits
@@ -67,7 +68,9 @@ class AccessControl:
         authorizer: Authorizer | None = None,
         users: UserCache | None = None,
         scram: ScramGuard | None = None,
+        signatures: Signatures | None = None,
     ) -> None:
+        self._signatures = signatures
         self._users = users
         self._authorizer = authorizer
         self._metrics_roles = frozenset(metrics_roles)
@@ -91,6 +94,11 @@ class AccessControl:
     def on(self) -> bool:
         """Whether access control is enabled, even if violations are only logged."""
         return self._mode is not AccessControlMode.OFF
+
+    @property
+    def users(self) -> UserCache | None:
+        """The broker's cache of stored users."""
+        return self._users
 
     async def principal(
         self, peer: str, header: str, certificate: bytes = b"", tenant: str = ""
@@ -121,6 +129,19 @@ class AccessControl:
             credentials=credentials,
             identity=found,
         )
+
+    async def principal_of_signature(self, peer: str, signed: Signed, header: str) -> Principal:
+        """Like `principal`, for a client that signs. `header` counts if no access key matches."""
+        if self._signatures is None:
+            return await self.principal(peer, header)
+        try:
+            return await self._signatures.principal(
+                peer, signed, lambda: self.principal(peer, header)
+            )
+        except (Unauthorized, ConnectionFailed) as error:
+            if self._enforced and isinstance(error, ConnectionFailed):
+                raise
+            return Principal(peer, problem=str(error))
 
     async def find_user(self, login_name: str, tenant: str) -> UserRecord | None:
         """Return the stored user that a login name means on a connection to `tenant`.
@@ -289,7 +310,7 @@ class AccessControl:
             assert self._users is not None
             if not await found.is_current(self._users):
                 return Unauthorized(
-                    "the user was deleted, or its password or groups changed; log in again"
+                    "the user was deleted, or its password, key or groups changed; log in again"
                 )
         role, roles = principal.role, principal.names_in("")
         if roles & self._superusers:

@@ -13,6 +13,7 @@ from broker.access.authorizer import Authorizer
 from broker.access.control import ALL_TENANTS, AccessControl
 from broker.access.providers.stored_users import StoredUsersProvider
 from broker.access.scram_guard import ScramGuard
+from broker.access.signatures import Signatures
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
@@ -24,6 +25,7 @@ from magnetar.topic import check_name
 from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
 from tenants.grants import GrantCache
+from tenants.secret_cipher import SecretCipher
 from tenants.users import UserCache
 
 STORED_PASSWORDS: Final = "passwords of stored users"
@@ -69,6 +71,7 @@ def access_control(
         authorizer=_authorizer(settings, clock),
         scram=scram,
         users=users,
+        signatures=Signatures(users, SecretCipher(settings.secrets_key), settings.limits, clock),
     )
 
 

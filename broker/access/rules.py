@@ -102,6 +102,7 @@ RULES: Final[Mapping[str, Need]] = {
     "acls.set": Need.TENANT,
     "users.list": Need.TENANT,
     "users.set": Need.TENANT,
+    "users.reencrypt": Need.CLUSTER,
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,

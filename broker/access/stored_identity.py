@@ -1,24 +1,24 @@
-"""The identity of a stored user, which remembers the password that proved it."""
+"""The identity of a stored user, which remembers the password or access key that proved it."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
 from magnetar.identity import Identity
-from metadata.users import UserRecord, Verifier
+from metadata.users import AccessKeyRecord, UserRecord, Verifier
 from tenants.roles import tenant_role
 from tenants.users import UserCache
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredIdentity(Identity):
-    """A stored user at its login. `secret` is the verifier or imported hash that matched."""
+    """A stored user at its login. `secret` is the verifier, hash or access key that matched."""
 
     user: UserRecord = field(repr=False)
-    secret: Verifier | str = field(repr=False)
+    secret: Verifier | str | AccessKeyRecord = field(repr=False)
 
     @classmethod
-    def of(cls, user: UserRecord, secret: Verifier | str) -> StoredIdentity:
+    def of(cls, user: UserRecord, secret: Verifier | str | AccessKeyRecord) -> StoredIdentity:
         role, *groups = (
             tenant_role(user.tenant, one) if user.tenant else one
             for one in (user.name, *user.groups)
@@ -26,10 +26,12 @@ class StoredIdentity(Identity):
         return cls(role, groups=tuple(groups), user=user, secret=secret)
 
     async def is_current(self, users: UserCache) -> bool:
-        """Return whether the user still has this password and these groups. Hashes nothing."""
+        """Return whether the user still has this secret and these groups. Hashes nothing."""
         now = await users.get(self.user.tenant, self.user.name)
         if now is None or now.groups != self.user.groups:
             return False
+        if isinstance(self.secret, AccessKeyRecord):  # its encryption may have changed
+            return any(one.serial == self.secret.serial for one in now.access_keys)
         return now is self.user or any(
             self.secret in (one.imported_hash, *one.verifiers) for one in now.passwords
         )

@@ -16,7 +16,8 @@ runAsUser: 1000
 # The superuser's role. Choose another name if your identity provider gives people a role `admin`.
 superuser: admin
 
-# A Secret with token.key and metadata.login (USER:PASSWORD). If empty, the first install creates one.
+# A Secret with token.key, metadata.login (USER:PASSWORD) and, for access keys, secrets.key.
+# If empty, the first install creates one.
 # Set it when you deploy the output of `helm template` (as Argo CD does), which generates new secrets each time.
 existingSecret: ""
 

@@ -72,7 +72,16 @@ from metadata.tenants import (
 from metadata.topic_generations import GENERATION
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord, decode_topic, encode_topic
 from metadata.unloaded_state import UnloadedState
-from metadata.users import Password, UserRecord, Verifier, decode_user, encode_user
+from metadata.users import (
+    AccessKeyRecord,
+    Password,
+    UserRecord,
+    Verifier,
+    decode_key_owner,
+    decode_user,
+    encode_key_owner,
+    encode_user,
+)
 
 GOLDEN = Path(__file__).parent / "golden"
 SESSION_ID = 0xABCDEF
@@ -181,6 +190,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         )),
         encode_user, decode_user,
     ),
+    "user_with_access_key": (
+        UserRecord("shop", "app", access_keys=(AccessKeyRecord("AK1", "5f", "0a", b"secret"),)),
+        encode_user, decode_user,
+    ),
     "revoked_tokens": (
         RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,
         decode_revoked_tokens,
@@ -248,6 +261,12 @@ def test_records_of_every_release_are_read_and_written_alike(name: str) -> None:
 
     assert decode(stored) == record
     assert encode(record) == stored
+
+
+def test_an_entry_of_the_index_of_access_keys_keeps_its_format() -> None:
+    stored = (GOLDEN / "access_key.v1.json").read_bytes().rstrip(b"\n")
+
+    assert (decode_key_owner(stored), encode_key_owner("app")) == ("app", stored)
 
 
 @pytest.mark.parametrize(

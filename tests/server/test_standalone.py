@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from magnetar.sync import Client
 from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone, standalone
 
 __all__ = ["standalone"]
@@ -85,3 +86,16 @@ def publish(standalone: Standalone, text: str) -> None:
         capture_output=True,
         env=ENVIRONMENT,
     )
+
+
+def test_access_keys_need_no_option_and_survive_a_restart(standalone: Standalone) -> None:
+    standalone.start()
+    with Client(standalone.url) as client:
+        client.admin.users.create("app", "password", tenant="public")
+        client.admin.users.create_access_key("app", tenant="public")
+    standalone.kill()
+    standalone.start()
+
+    with Client(standalone.url) as client:
+        assert client.admin.users.reencrypt_access_keys() == 0  # with another key, this raises
+    assert (standalone.data / "secrets.key").stat().st_mode & 0o777 == 0o600

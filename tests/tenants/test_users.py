@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator
 
@@ -9,10 +10,11 @@ import pytest
 
 from magnetar.errors import InvalidArgument, NotSupported, ResourceExists, ResourceNotFound
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from metadata.levels import STORED_USERS
+from metadata.levels import LEVEL, STORED_USERS
 from metadata.tenants import TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, SCRAM_SHA_512, derive_verifier
+from tenants.tenant_limits import TenantLimitAdministration
 from tenants.users import UserAdministration, UserCache
 
 
@@ -112,3 +114,41 @@ async def test_a_plain_name_means_the_clusters_user_first(users, session) -> Non
     assert await cache.find("b", "shop") == only
     for name in ("b", "/a", "shop/", "x/shop/a", ""):
         assert await cache.find(name, "public") is None
+
+
+async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypatch) -> None:
+    monkeypatch.setattr("tenants.users.MAX_CACHED", 1_100)
+    await users.create("shop", "alice", "pw")
+    cache, watched, changes, watch = UserCache(session), [], [], session.watch
+    monkeypatch.setattr(session, "watch", lambda path, to: watched.append(path) or watch(path, to))
+    cache.on_change(lambda: changes.append(1))
+    alice = await cache.get("shop", "alice")
+
+    for number in range(3_000):
+        for tenant in ("shop", f"t{number}"):
+            assert await cache.find(f"u{number}", tenant) is None
+            assert await cache.access_key(tenant, f"k{number}") is None
+
+    assert len(watched) <= 3 * 256 + 2 and not changes
+    assert await cache.get("shop", "alice") is alice
+
+
+@pytest.mark.parametrize("limit", [2, 20])
+async def test_a_tenant_has_at_most_max_users(session, limit) -> None:
+    users = UserAdministration(session, lambda: LEVEL, cache=UserCache(session))
+    await TenantLimitAdministration(session, lambda: LEVEL).set("shop", {"max_users": limit})
+    hashed, verifier = f"$rabbitmq${'A' * 48}", derive_verifier(SCRAM_SHA_256, 4096, b"s", "pw")
+
+    imports = (users.create("shop", f"u{n}", "", imported_hash=hashed) for n in range(limit + 3))
+    await asyncio.gather(*imports, return_exceptions=True)
+
+    first, *_ = names = await users.list("shop")
+    assert len(names) == limit
+    for creation in (users.create("shop", "x", "pw"), users.set_verifier("shop", "x", verifier)):
+        with pytest.raises(InvalidArgument, match=f"max_users is {limit}"):
+            await creation
+    with pytest.raises(ResourceExists):
+        await users.create("shop", first, "pw")
+    await users.set_verifier("shop", first, verifier)
+    await users.delete("shop", first)
+    await users.create("shop", "x", "pw")

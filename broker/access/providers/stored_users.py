@@ -6,7 +6,7 @@ import hmac
 from collections.abc import Callable
 from functools import cache, partial
 
-from broker.access.fair_checks import FairChecks
+from broker.access.fair_checks import FairChecks, share_of
 from broker.access.stored_identity import StoredIdentity
 from broker.settings import AuthenticationLimits
 from magnetar.identity import Credentials, Identity
@@ -30,32 +30,26 @@ class StoredUsersProvider:
         self._users = users
         self._is_in_file = is_in_file
         self._checks = FairChecks(limits)
-        self._changes = 0
-        users.on_change(self._count_change)
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password) and not self._is_in_file(credentials.username)
 
     def version(self) -> object:
-        return self._changes
+        return self._users.version
 
-    async def identify(self, credentials: Credentials) -> Identity | None:
+    async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
         tenant = credentials.tenant or DEFAULT_TENANT
-        share = credentials.username.rpartition("/")[0] or tenant
-        if share not in await self._users.tenants():  # an invented tenant gets no share of its own
-            share = ""
-        with self._checks.admitted(share):
+        named = credentials.username.rpartition("/")[0] or tenant
+        share, address = await share_of(self._users, named, peer)
+        with self._checks.admitted(share, address):
             user = await self._users.find(credentials.username, tenant)
             check = partial(_matching, user.passwords if user else (), credentials.password)
-            secret = await self._checks.run(share, check)
+            secret = await self._checks.run(share, check, address)
         return StoredIdentity.of(user, secret) if user and secret else None
 
     async def is_current(self, identity: Identity) -> bool:
         """Return False for a stored user's identity that is out of date. Hashes nothing."""
         return not isinstance(identity, StoredIdentity) or await identity.is_current(self._users)
-
-    def _count_change(self) -> None:
-        self._changes += 1
 
 
 def _matching(passwords: tuple[Password, ...], given: str) -> Verifier | str | None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
 from broker.access.rules import Resource
+from broker.access.signatures import Signed
 from broker.api.refusal import Refusal
 from broker.api.requests import Principal
 from broker.protocols.credentials import TOKEN_PREFIX, full_namespace, password_header
@@ -16,6 +18,7 @@ from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
+from tenants.users import is_access_key
 
 SCHEME: Final = "MQv2-HMAC-SHA1 "
 MAX_NAME_CHARACTERS: Final = 255
@@ -73,8 +76,11 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
     principal = Principal(context.peer())
     if broker.access.on:
         header = authorization_of(headers.get("authorization", ""))
-        certificate = b"" if header else client_certificate(context)
-        principal = await broker.access.principal(context.peer(), header, certificate)
+        if signed := signed_of(headers):
+            principal = await broker.access.principal_of_signature(context.peer(), signed, header)
+        else:
+            certificate = b"" if header else client_certificate(context)
+            principal = await broker.access.principal(context.peer(), header, certificate)
     principal = replace(principal, protocol=ROCKETMQ)
     await broker.permit(principal, "cluster.get", Resource())
     if len(client_id := headers.get("x-mq-client-id", "")) > MAX_NAME_CHARACTERS:
@@ -85,15 +91,27 @@ async def authenticate(broker: Broker, context: Any) -> Caller:
     return Caller(principal, client_id, headers.get("x-mq-namespace", ""), context.time_remaining())
 
 
-def authorization_of(header: str) -> str:
-    """Convert RocketMQ's `authorization` header, whose access key is a token or USER:PASSWORD.
+def signed_of(headers: Mapping[str, str]) -> Signed | None:
+    """Return the signature of a call, or None if its credential cannot be a stored access key."""
+    header = headers.get("authorization", "")
+    credential = _credential(header) if header.startswith(SCHEME) else ""
+    key = credential.partition("/")[0]  # Go and C++ append /REGION/SERVICE
+    if ":" in credential or not is_access_key(key):
+        return None
+    tenant = full_namespace(headers.get("x-mq-namespace", "")).partition("/")[0]
+    signature = header.rpartition("Signature=")[2]
+    return Signed(key, headers.get("x-mq-date-time", ""), signature, tenant)
 
-    The signature is not checked: it covers only a date, so it proves no more than the key.
-    """
+
+def _credential(header: str) -> str:
+    return header.partition("Credential=")[2].rpartition(", SignedHeaders=")[0]
+
+
+def authorization_of(header: str) -> str:
+    """Convert RocketMQ's `authorization` header, if its access key is a token or USER:PASSWORD."""
     if not header.startswith(SCHEME):
         return header
-    key = header.partition("Credential=")[2].rpartition(", SignedHeaders=")[0]
-    if not key:
+    if not (key := _credential(header)):
         return ""
     if key.startswith(TOKEN_PREFIX) or ":" not in key:
         return f"Bearer {key.removeprefix(TOKEN_PREFIX)}"

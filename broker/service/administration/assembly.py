@@ -54,6 +54,7 @@ from tenants.members import ClusterMembers
 from tenants.permissions import PermissionAdministration
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
+from tenants.secret_cipher import SecretCipher
 from tenants.users import UserAdministration
 
 
@@ -118,7 +119,12 @@ def administration_of(
     )
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
     sharing = Sharing(store, broker.peers, links.transport, clock, broker.parts.site.level)
-    users = UserAdministration(store, broker.parts.site.level)
+    users = UserAdministration(
+        store,
+        broker.parts.site.level,
+        cipher=SecretCipher(broker.settings.access.secrets_key),
+        cache=broker.access.users,
+    )
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
     limits = AdministeredLimits(broker, store)

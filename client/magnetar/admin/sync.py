@@ -137,6 +137,9 @@ class Users(_Blocking[AsyncUsers]):
     end_rotation = _blocking(AsyncUsers.end_rotation)
     set_groups = _blocking(AsyncUsers.set_groups)
     delete = _blocking(AsyncUsers.delete)
+    create_access_key = _blocking(AsyncUsers.create_access_key)
+    delete_access_key = _blocking(AsyncUsers.delete_access_key)
+    reencrypt_access_keys = _blocking(AsyncUsers.reencrypt_access_keys)
 
 
 class Policies(_Blocking[AsyncPolicies]):

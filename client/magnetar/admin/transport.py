@@ -78,6 +78,7 @@ REPEATABLE = READS | {
     "SetUserPassword",
     "EndPasswordRotation",
     "SetUserGroups",
+    "ReencryptAccessKeys",
     "RenameCluster",
     "UpdateCluster",
     "Failover",

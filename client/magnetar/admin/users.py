@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from magnetar.admin.codec import read
 from magnetar.admin.transport import Transport, invoke
-from magnetar.admin.values import UserInfo
+from magnetar.admin.values import AccessKey, UserInfo
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
@@ -177,6 +177,61 @@ class Users:
         """
         request = pb.UserRequest(tenant=tenant, name=name)
         await invoke(self._transport, "DeleteUser", request, pb.DoneReply)
+
+    async def create_access_key(
+        self, name: str, *, tenant: str, access_key: str = "", secret_key: str = ""
+    ) -> AccessKey:
+        """Give a user an access key for RocketMQ's clients. A user can have two.
+
+        Args:
+            name: The user's name, without its tenant.
+            tenant: The user's tenant, or `""` for a user of the cluster.
+            access_key: An access key that clients already have. By default, it is generated.
+            secret_key: The secret key that belongs to `access_key`.
+
+        Returns:
+            The access key and its secret key, which cannot be read again.
+
+        Raises:
+            InvalidArgument: A value is invalid, or the user already has two keys.
+            ResourceExists: The tenant already has this access key.
+            ResourceNotFound: The user does not exist.
+            NotSupported: The broker has no `--secrets-key`.
+        """
+        request = pb.CreateAccessKeyRequest(
+            tenant=tenant, name=name, access_key=access_key, secret_key=secret_key
+        )
+        reply = await invoke(self._transport, "CreateAccessKey", request, pb.AccessKeyReply)
+        return read(AccessKey, reply.key)
+
+    async def delete_access_key(self, name: str, access_key: str, *, tenant: str) -> UserInfo:
+        """Delete an access key, and disconnect the clients that use it.
+
+        Args:
+            name: The user's name, without its tenant.
+            access_key: One of the user's access keys.
+            tenant: The user's tenant, or `""` for a user of the cluster.
+
+        Returns:
+            The user.
+
+        Raises:
+            ResourceNotFound: The user or the key does not exist.
+        """
+        request = pb.DeleteAccessKeyRequest(tenant=tenant, name=name, access_key=access_key)
+        return await self._call("DeleteAccessKey", request)
+
+    async def reencrypt_access_keys(self) -> int:
+        """Encrypt all secret keys with the first key of `--secrets-key`. This needs a superuser.
+
+        Returns:
+            The number of secret keys that had been encrypted with another key.
+
+        Raises:
+            NotSupported: The broker lacks a key. All other secrets were encrypted again.
+        """
+        request, kind = pb.ReencryptAccessKeysRequest(), pb.ReencryptAccessKeysReply
+        return (await invoke(self._transport, "ReencryptAccessKeys", request, kind)).changed
 
     async def _call(self, method: str, request: Message) -> UserInfo:
         return read(UserInfo, (await invoke(self._transport, method, request, pb.UserReply)).user)

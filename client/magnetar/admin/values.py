@@ -242,6 +242,7 @@ class UserInfo:
         mechanisms: The SCRAM mechanisms that work with the current password. An imported hash
             has none.
         has_previous_password: Whether the previous password is still valid.
+        access_keys: The user's access keys, without their secrets, the oldest first.
     """
 
     tenant: str
@@ -249,6 +250,20 @@ class UserInfo:
     groups: tuple[str, ...]
     mechanisms: tuple[str, ...]
     has_previous_password: bool
+    access_keys: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class AccessKey:
+    """The credentials with which a RocketMQ client logs in as a stored user.
+
+    Attributes:
+        access_key: The name of the key, which clients send in the clear.
+        secret_key: The secret with which clients sign. It cannot be read again.
+    """
+
+    access_key: str
+    secret_key: str = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -354,10 +354,11 @@ class FileDisk:
         return path
 
 
-def write_durably(path: Path, content: bytes) -> None:
+def write_durably(path: Path, content: bytes, mode: int = 0o666) -> None:
     """Replace a small file atomically and durably. Raises OSError."""
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(path.name + ".new")
+    draft.touch(mode)
     with draft.open("wb") as file:
         file.write(content)
         file.flush()

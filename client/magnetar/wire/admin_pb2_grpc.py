@@ -209,6 +209,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.CreateAccessKey = channel.unary_unary(
+                '/magnetar.v1.Admin/CreateAccessKey',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateAccessKeyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.AccessKeyReply.FromString,
+                _registered_method=True)
+        self.DeleteAccessKey = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteAccessKey',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteAccessKeyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+                _registered_method=True)
+        self.ReencryptAccessKeys = channel.unary_unary(
+                '/magnetar.v1.Admin/ReencryptAccessKeys',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysReply.FromString,
+                _registered_method=True)
         self.SetPolicies = channel.unary_unary(
                 '/magnetar.v1.Admin/SetPolicies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SetPoliciesRequest.SerializeToString,
@@ -827,6 +842,25 @@ class AdminServicer:
 
     def DeleteUser(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateAccessKey(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteAccessKey(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReencryptAccessKeys(self, request, context):
+        """Encrypts the secrets of all tenants' access keys with the first key of `--secrets-key`.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1534,6 +1568,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteUser,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'CreateAccessKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateAccessKey,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.CreateAccessKeyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.AccessKeyReply.SerializeToString,
+            ),
+            'DeleteAccessKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteAccessKey,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteAccessKeyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'ReencryptAccessKeys': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReencryptAccessKeys,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysReply.SerializeToString,
             ),
             'SetPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.SetPolicies,
@@ -2881,6 +2930,87 @@ class Admin:
             '/magnetar.v1.Admin/DeleteUser',
             magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateAccessKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CreateAccessKey',
+            magnetar_dot_wire_dot_admin__pb2.CreateAccessKeyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.AccessKeyReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteAccessKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteAccessKey',
+            magnetar_dot_wire_dot_admin__pb2.DeleteAccessKeyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReencryptAccessKeys(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ReencryptAccessKeys',
+            magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ReencryptAccessKeysReply.FromString,
             options,
             channel_credentials,
             insecure,

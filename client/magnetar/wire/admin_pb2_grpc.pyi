@@ -77,6 +77,10 @@ class AdminStub:
     EndPasswordRotation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]
     SetUserGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]
+    CreateAccessKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateAccessKeyRequest, _admin_pb2.AccessKeyReply]
+    DeleteAccessKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteAccessKeyRequest, _admin_pb2.UserReply]
+    ReencryptAccessKeys: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReencryptAccessKeysRequest, _admin_pb2.ReencryptAccessKeysReply]
+    """Encrypts the secrets of all tenants' access keys with the first key of `--secrets-key`."""
     SetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]
     GetPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -252,6 +256,10 @@ class AdminAsyncStub(AdminStub):
     EndPasswordRotation: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     SetUserGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     DeleteUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    CreateAccessKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateAccessKeyRequest, _admin_pb2.AccessKeyReply]  # type: ignore[assignment]
+    DeleteAccessKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteAccessKeyRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    ReencryptAccessKeys: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReencryptAccessKeysRequest, _admin_pb2.ReencryptAccessKeysReply]  # type: ignore[assignment]
+    """Encrypts the secrets of all tenants' access keys with the first key of `--secrets-key`."""
     SetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     GetPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetPoliciesRequest, _admin_pb2.PoliciesReply]  # type: ignore[assignment]
     """Returns the policies that are set at one level, without inherited ones."""
@@ -634,6 +642,28 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.UserRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateAccessKey(
+        self,
+        request: _admin_pb2.CreateAccessKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.AccessKeyReply, _abc.Awaitable[_admin_pb2.AccessKeyReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteAccessKey(
+        self,
+        request: _admin_pb2.DeleteAccessKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ReencryptAccessKeys(
+        self,
+        request: _admin_pb2.ReencryptAccessKeysRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ReencryptAccessKeysReply, _abc.Awaitable[_admin_pb2.ReencryptAccessKeysReply]]:
+        """Encrypts the secrets of all tenants' access keys with the first key of `--secrets-key`."""
 
     @_abc_1.abstractmethod
     def SetPolicies(

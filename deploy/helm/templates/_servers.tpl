@@ -171,6 +171,9 @@ args:
   - --protect-limits
   {{- end }}
   - --token-key=/secrets/token.key
+  {{- if eq .role "broker" }}
+  - --secrets-key=/secrets/secrets.key
+  {{- end }}
   - --metadata-credentials=/secrets/metadata.login
   {{- if .Values.tlsSecret }}
   - --tls-certificate=/tls/tls.crt

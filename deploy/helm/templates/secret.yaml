@@ -9,8 +9,12 @@ metadata:
 data:
   {{- with lookup "v1" "Secret" .Release.Namespace $name }}
   {{- toYaml .data | nindent 2 }}
+  {{- if not (hasKey .data "secrets.key") }}
+  secrets.key: {{ randAlphaNum 64 | b64enc }}
+  {{- end }}
   {{- else }}
   token.key: {{ randAlphaNum 64 | b64enc }}
+  secrets.key: {{ randAlphaNum 64 | b64enc }}
   metadata.login: {{ printf "magnetar:%s" (randAlphaNum 48) | b64enc }}
   {{- end }}
 {{- end }}

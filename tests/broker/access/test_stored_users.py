@@ -227,6 +227,35 @@ async def test_a_flood_of_logins_leaves_room_for_another_tenant(node, made) -> N
     cache.stop()
 
 
+async def test_a_flood_of_logins_leaves_room_for_the_tenants_other_addresses(node, made) -> None:
+    limits, cache = replace(PATIENT, pending=2), UserCache(made.store.open_session())
+    stored = stored_users.StoredUsersProvider(cache, limits, lambda _: False)
+    check = Authenticator({"stored": stored}, limits, SystemClock()).identify
+    await cache.tenants()
+    *flood, found = await asyncio.gather(
+        *(
+            check(Credentials(username=f"shop/{n}", password="x"), f"ipv6:[fd00::{n}]:{n}")
+            for n in range(9)
+        ),
+        check(Credentials(username="shop/alice", password=PASSWORD), "ipv6:[fd01::1]:1"),
+        return_exceptions=True,
+    )
+    assert [type(one) for one in flood] == [Unauthorized] * 2 + [ConnectionFailed] * 7
+    assert found.role == "tenant:shop/alice"
+    cache.stop()
+
+
+async def test_addresses_take_turns_and_their_number_is_bounded() -> None:
+    checks, order = FairChecks(replace(PATIENT, hashing_threads=1, pending=1)), []
+    await asyncio.gather(*(checks.run("t", lambda x=x: order.append(x), x) for x in "aaaab"))
+    assert "".join(order) == "aabaa"
+    with ExitStack() as stack:
+        for address in "abcd":
+            stack.enter_context(checks.admitted("t", address))
+        with pytest.raises(ConnectionFailed, match="its share"):
+            stack.enter_context(checks.admitted("t", "e"))
+
+
 async def test_tenants_take_turns_and_cancelled_checks_free_their_thread() -> None:
     checks, order, gate = FairChecks(replace(PATIENT, hashing_threads=1)), [], threading.Event()
     first = asyncio.create_task(checks.run("a", gate.wait))

@@ -1,4 +1,4 @@
-// JavaClient.java ENDPOINTS TOPIC [ACCESS_KEY NAMESPACE]: see `programs`. A key implies TLS.
+// JavaClient.java ENDPOINTS TOPIC [ACCESS_KEY NAMESPACE SECRET_KEY]: see `programs`. A key implies TLS.
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
@@ -21,7 +21,7 @@ public class JavaClient {
   public static void main(String[] arguments) throws Exception {
     var builder = ClientConfiguration.newBuilder().setEndpoints(arguments[0]);
     if (arguments.length > 2) {
-      builder.setCredentialProvider(new StaticSessionCredentialsProvider(arguments[2], "-"));
+      builder.setCredentialProvider(new StaticSessionCredentialsProvider(arguments[2], arguments[4]));
       builder.setNamespace(arguments[3]);
     }
     configuration = builder.enableSsl(arguments.length > 2).build();

@@ -1,4 +1,4 @@
-"""python_client.py ENDPOINTS TOPIC [ACCESS_KEY NAMESPACE]: see `programs`. A key implies TLS."""
+"""python_client.py ENDPOINTS TOPIC [KEY NAMESPACE SECRET]: see `programs`. A key implies TLS."""
 
 import sys
 import time
@@ -6,8 +6,10 @@ import time
 import rocketmq
 from rocketmq.grpc_protocol import FilterType, TransactionResolution
 
-endpoints, topic, key, namespace = [*sys.argv[1:], "", ""][:4]
-configuration = rocketmq.ClientConfiguration(endpoints, rocketmq.Credentials(key, "-"), namespace)
+endpoints, topic, key, namespace, secret = [*sys.argv[1:], "", "", "-"][:5]
+configuration = rocketmq.ClientConfiguration(
+    endpoints, rocketmq.Credentials(key, secret), namespace
+)
 clients, transactions = {}, {}
 
 

@@ -12,7 +12,8 @@ import pytest
 from demo.cluster import ProcessCluster
 from magnetar.sync import Client
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import KEY, access
+from tests.broker.access.guarded import KEY, access, prepare
+from tests.broker.access.guarded import client as sdk_client
 from tests.certificates import Authority
 from tests.interop.rocketmq_clients.programs import WAIT_S, Program
 
@@ -183,7 +184,7 @@ async def test_a_token_and_a_namespace_over_tls(made, language, tmp_path):
 
     def use(address: str) -> None:
         for role, result in [("root", "ok"), ("other", "error")]:
-            arguments = address, "t", KEY.sign({"sub": role}), "public/default"
+            arguments = address, "t", KEY.sign({"sub": role}), "public/default", "-"
             with Program(language, tmp_path, *arguments, trust=str(authority.path)) as client:
                 assert client.attempt("normal", "a").startswith(result)
                 if role == "root":
@@ -191,4 +192,32 @@ async def test_a_token_and_a_namespace_over_tls(made, language, tmp_path):
 
     options = {"access": access(), "tls": authority.issue("b"), "rocketmq_port": 0}
     async with made.broker("b1", **options) as node:
+        await asyncio.to_thread(use, str(node.rocketmq_address))
+
+
+@pytest.mark.timeout(300)
+async def test_an_access_key_of_a_client_in_a_distant_time_zone(
+    made, language, tmp_path, monkeypatch
+):
+    authority = Authority(tmp_path)
+    (file := tmp_path / "secrets.key").write_text("k" * 32)
+    monkeypatch.setenv("TZ", "Etc/GMT-14")
+
+    def use(address: str) -> None:
+        for secret, result in [(key.secret_key, "ok"), ("wrong", "error")]:
+            arguments = address, "t", key.access_key, "shop/sales", secret
+            with Program(language, tmp_path, *arguments, trust=str(authority.path)) as client:
+                assert client.attempt("normal", "a").startswith(result)
+                if result == "ok":
+                    assert received(client, "t", {"a"}) == {"a"}
+
+    settings = access(secrets_key=str(file))
+    async with made.broker("b0", access=settings) as plain:
+        await prepare(plain)
+        async with sdk_client(plain, "boss") as boss:
+            await boss.admin.users.create("orders", "unused", tenant="shop", groups=["boss"])
+            key = await boss.admin.users.create_access_key("orders", tenant="shop")
+    async with made.broker(
+        "b1", access=settings, tls=authority.issue("b"), rocketmq_port=0
+    ) as node:
         await asyncio.to_thread(use, str(node.rocketmq_address))

@@ -30,6 +30,20 @@ class NewPassword(Model):
     keep_previous: bool = False
 
 
+class NewAccessKey(Model):
+    """An existing access key with its secret key. Without both, the broker generates them."""
+
+    access_key: str = ""
+    secret_key: Secret = ""
+
+
+class AccessKey(Model):
+    """An access key with its secret key, which cannot be read again."""
+
+    access_key: str
+    secret_key: str = Field(repr=False)
+
+
 class User(Model):
     """A stored user. Its tenant is empty if it belongs to the cluster."""
 
@@ -38,6 +52,7 @@ class User(Model):
     groups: list[str]
     mechanisms: list[str]
     has_previous_password: bool
+    access_keys: list[str]
 
 
 def _user(call: Call) -> tuple[str, str]:
@@ -77,6 +92,21 @@ async def _set_groups(call: Call) -> None:
     await call.administration.users.set_groups(*_user(call), call.body)
 
 
+async def _create_access_key(call: Call) -> AccessKey:
+    made = await call.administration.users.create_access_key(
+        *_user(call), call.body.access_key, call.body.secret_key
+    )
+    return AccessKey(**asdict(made))
+
+
+async def _delete_access_key(call: Call) -> None:
+    await call.administration.users.delete_access_key(*_user(call), call.path["accessKey"])
+
+
+async def _reencrypt(call: Call) -> int:
+    return await call.administration.users.reencrypt_access_keys()
+
+
 def _routes(users: str, owner: str) -> tuple[Route, ...]:
     user, whose = f"{users}/{{user}}", f"a user of {owner}"
     return (
@@ -107,10 +137,34 @@ def _routes(users: str, owner: str) -> tuple[Route, ...]:
             _set_groups,
             body=ListOf[str],
         ),
+        Route(
+            "POST",
+            f"{user}/accessKeys",
+            "users.set",
+            f"Create an access key for {whose}",
+            _create_access_key,
+            body=NewAccessKey,
+            response=AccessKey,
+        ),
+        Route(
+            "DELETE",
+            f"{user}/accessKeys/{{accessKey}}",
+            "users.set",
+            f"Delete an access key of {whose}",
+            _delete_access_key,
+        ),
     )
 
 
 ROUTES: Final = (
     *_routes("/admin/v2/tenants/{tenant}/users", "a tenant"),
     *_routes("/admin/v2/users", "the cluster"),
+    Route(
+        "POST",
+        "/admin/v2/accessKeys/reencrypt",
+        "users.reencrypt",
+        "Encrypt all secret keys with the current key, and count those that changed",
+        _reencrypt,
+        response=int,
+    ),
 )

@@ -89,6 +89,7 @@ SECRET_FIELDS = frozenset(
         "magnetar.v1.CreateUserRequest.password",
         "magnetar.v1.CreateUserRequest.password_hash",
         "magnetar.v1.SetUserPasswordRequest.password",
+        "magnetar.v1.CreateAccessKeyRequest.secret_key",
     }
 )
 """Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""

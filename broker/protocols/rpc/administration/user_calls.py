@@ -49,3 +49,24 @@ class UserCalls:
 
     async def DeleteUser(self, request: pb.UserRequest, _: pb.DoneReply) -> None:
         await self._users.delete(request.tenant, request.name)
+
+    async def CreateAccessKey(
+        self, request: pb.CreateAccessKeyRequest, reply: pb.AccessKeyReply
+    ) -> None:
+        made = await self._users.create_access_key(
+            request.tenant, request.name, request.access_key, request.secret_key
+        )
+        fill(reply.key, made)
+
+    async def DeleteAccessKey(
+        self, request: pb.DeleteAccessKeyRequest, reply: pb.UserReply
+    ) -> None:
+        found = await self._users.delete_access_key(
+            request.tenant, request.name, request.access_key
+        )
+        fill(reply.user, user_info(found))
+
+    async def ReencryptAccessKeys(
+        self, _: pb.ReencryptAccessKeysRequest, reply: pb.ReencryptAccessKeysReply
+    ) -> None:
+        reply.changed = await self._users.reencrypt_access_keys()

@@ -87,7 +87,7 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a user's groups, mechanisms and state of rotation."""
+    """Show a user's groups, mechanisms, rotation and access keys."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         user = admin.users.get(name, tenant=tenant)
@@ -99,6 +99,7 @@ def get(
             "groups": ", ".join(user.groups),
             "mechanisms": ", ".join(user.mechanisms),
             "previous password": user.has_previous_password,
+            "access keys": ", ".join(user.access_keys),
         }
         table([row], "")
 
@@ -157,6 +158,71 @@ def delete(
     with administration(url) as admin:
         admin.users.delete(name, tenant=tenant)
     typer.echo(f"deleted user {name}")
+
+
+@app.command("create-key")
+@with_json_switch
+def create_key(
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    access_key: Annotated[
+        str,
+        typer.Option(
+            metavar="KEY", help="Access key that clients already have. Default: a new one."
+        ),
+    ] = "",
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--secret-key-file",
+            metavar="FILE",
+            help="File with the secret key of --access-key. Default: a prompt, or stdin.",
+        ),
+    ] = None,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Create an access key for RocketMQ's clients.
+
+    A new secret key is shown only once. A user can have two access keys.
+    """
+    tenant = _owner(tenant, cluster)
+    if file and not access_key:
+        raise InvalidArgument("--secret-key-file needs --access-key")
+    secret = _password(file) if access_key else ""
+    with administration(url) as admin:
+        made = admin.users.create_access_key(
+            name, tenant=tenant, access_key=access_key, secret_key=secret
+        )
+    shown = {"access_key": made.access_key} | ({} if secret else {"secret_key": made.secret_key})
+    if output.structured:
+        dump(output, shown)
+    else:
+        for label, value in shown.items():
+            typer.echo(f"{label.replace('_', ' ')}: {value}")
+
+
+@app.command("delete-key")
+def delete_key(
+    name: Name,
+    access_key: Annotated[str, typer.Argument(metavar="KEY", help="Access key to delete.")],
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Delete an access key, and disconnect its clients."""
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        admin.users.delete_access_key(name, access_key, tenant=tenant)
+    typer.echo(f"deleted access key {access_key}")
+
+
+@app.command("reencrypt-keys")
+def reencrypt_keys(url: ServiceUrl = DEFAULT_URL) -> None:
+    """Encrypt all secret keys with the current --secrets-key."""
+    with administration(url) as admin:
+        typer.echo(f"secret keys encrypted again: {admin.users.reencrypt_access_keys():,}")
 
 
 @app.command("import")

@@ -99,3 +99,9 @@ ACCESS_OPTIONS: Final = (
         "Ask this installed plug-in about permissions before the grants.",
     ),
 )
+SECRETS_KEY: Final = text(
+    "secrets-key",
+    "FILE",
+    "Key that encrypts the secrets of access keys, the same at all brokers. A standalone server"
+    " creates one in its data folder by default.",
+)

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.access_options import ACCESS_OPTIONS
+from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.tls_options import (
     CERTIFICATE_OPTIONS,
@@ -212,7 +212,7 @@ def _set_values(
     return values_of(settings_of(context, process, changes))
 
 
-@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT)
+@with_options(*ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT)
 def standalone(
     context: typer.Context,
     data: DataFolder,
@@ -331,7 +331,9 @@ def bookie(
     run(lambda: serve_bookie(settings))
 
 
-@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, TLS_PORT, PLAIN_STORAGE, METADATA_CREDENTIALS)
+@with_options(
+    *ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT, PLAIN_STORAGE, METADATA_CREDENTIALS
+)
 def broker(
     context: typer.Context,
     metadata: MetadataUrl,

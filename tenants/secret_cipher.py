@@ -1,0 +1,97 @@
+"""Encrypts the secrets of access keys, with keys from a file that is outside the metadata."""
+
+from __future__ import annotations
+
+import hmac
+import json
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.runtime.small_files import ReloadedFile, text_of
+from metadata.users import AccessKeyRecord, UserRecord
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+MIN_KEY_CHARACTERS: Final = 32
+NONCE_BYTES: Final = 12
+
+
+class SecretCipher:
+    """AES-256-GCM with the keys of `--secrets-key`. The first encrypts, and all decrypt.
+
+    The file is read again when it changes. The methods raise NotSupported if it is unusable.
+    """
+
+    def __init__(self, path: str = "") -> None:
+        self._file = ReloadedFile(Path(path), _read_keys) if path else None
+
+    def current_id(self) -> str:
+        """Return the id of the key that encrypts. An id reveals nothing about its key."""
+        return next(iter(self._keys()))
+
+    def encrypt(
+        self, user: UserRecord, key: AccessKeyRecord, secret: bytes, random: Random
+    ) -> AccessKeyRecord:
+        """Return `key` with this secret, which will not decrypt for another user or access key."""
+        key_id, cipher = next(iter(self._keys().items()))
+        nonce = random.randbytes(NONCE_BYTES)
+        encrypted = nonce + cipher.encrypt(nonce, secret, _identity(user, key))
+        return replace(key, encrypted_by=key_id, encrypted_secret=encrypted)
+
+    def decrypt(self, user: UserRecord, key: AccessKeyRecord) -> bytes:
+        """Return the secret. Raises NotSupported if its key is missing or its record is damaged."""
+        from cryptography.exceptions import InvalidTag
+
+        problem = f"cannot decrypt the secret of access key {quoted(key.name)}"
+        if (cipher := self._keys().get(key.encrypted_by)) is None:
+            raise NotSupported(
+                f"{problem}: this broker's --secrets-key lacks the key with the id"
+                f" {key.encrypted_by}; give all brokers the same file"
+            )
+        nonce, rest = key.encrypted_secret[:NONCE_BYTES], key.encrypted_secret[NONCE_BYTES:]
+        try:
+            return cipher.decrypt(nonce, rest, _identity(user, key))
+        except (InvalidTag, ValueError):
+            raise NotSupported(
+                f"{problem}: its record was altered; delete the access key, and create it again"
+            ) from None
+
+    def _keys(self) -> dict[str, AESGCM]:
+        try:
+            if self._file is None:
+                raise InvalidArgument("this broker has none")
+            return self._file.read()
+        except InvalidArgument as error:
+            raise NotSupported(
+                f"access keys need --secrets-key, but {error}; create a key with `magnetar token"
+                " create-key FILE`, and give all brokers the same file"
+            ) from None
+
+
+def _identity(user: UserRecord, key: AccessKeyRecord) -> bytes:
+    return json.dumps([user.tenant, user.name, key.name, key.serial]).encode()
+
+
+def _read_keys(path: Path) -> dict[str, AESGCM]:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # slow to import
+
+    keys = {}
+    for number, line in enumerate(map(str.strip, text_of(path).splitlines()), 1):
+        if not line or line.startswith("#"):
+            continue
+        # The lines of a PEM file begin with text that everybody knows.
+        if len(line) < MIN_KEY_CHARACTERS or line.startswith("-----"):
+            raise InvalidArgument(
+                f"line {number} of {path} is not a key of {MIN_KEY_CHARACTERS} or more random"
+                " characters"
+            )
+        key_id = hmac.digest(line.encode(), b"magnetar-secrets-id", "sha256")[:8].hex()
+        keys[key_id] = AESGCM(hmac.digest(line.encode(), b"magnetar-secrets-key", "sha256"))
+    if not keys:
+        raise InvalidArgument(f"{path} has no key")
+    return keys
