@@ -18,7 +18,9 @@ Modules, in reading order:
 - `scram_guard`: invented salts and delays for SCRAM logins that fail
 - `broker_tokens`: the tokens with which brokers authenticate to each other
 - `context`: remembers on whose behalf the current task works
-- `reauthorization`: rechecks open streams when credentials or grants change
+- `connections`: the register of connections, which limits and ends them
+- `shares`: finds the tenant or host that has the most connections
+- `reauthorization`: the register's rechecks when credentials or grants change
 - `filtered_watches`: leaves denied topics out of watches
 - `audit`: logs administrative changes
 - `refusals`: logs and lists refused requests

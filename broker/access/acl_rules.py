@@ -74,7 +74,8 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     "policies.set": AclRule(ALTER_CONFIGS, only_denies=True),
     **_each(
         None,
-        "tenants.get namespaces.list namespaces.get namespaces.create namespaces.update"
+        "connections.list connections.close"
+        " tenants.get namespaces.list namespaces.get namespaces.create namespaces.update"
         " permissions.list permissions.set acls.list acls.set users.list users.set",
     ),
 }

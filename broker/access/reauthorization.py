@@ -1,14 +1,15 @@
-"""Authorizes open streams again when credentials expire or grants change."""
+"""Authorizes open connections and streams again when credentials expire or grants change."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from broker.access.control import AccessControl
 from broker.access.rules import Resource
+from broker.api.connection import RevocableSession
 from broker.api.requests import CredentialsEnded, NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -22,15 +23,6 @@ MAX_CONCURRENT_CHECKS: Final = 8
 Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
-
-
-class RevocableSession(Protocol):
-    """A long-lived operation, such as a producer or a consumer, that can be ended with an error."""
-
-    @property
-    def closed(self) -> bool: ...
-
-    def end(self, error: MagnetarError) -> None: ...
 
 
 class _Authorization(NamedTuple):
@@ -57,7 +49,7 @@ class Ending:
 class Reauthorizer:
     """Tracks a broker's open sessions, and ends each session that is no longer authorized.
 
-    It tracks nothing while access control is off.
+    It rechecks nothing while access control is off.
     """
 
     def __init__(self, access: AccessControl, clock: Clock) -> None:
@@ -75,7 +67,9 @@ class Reauthorizer:
     def add(
         self, principal: Principal, operation: str, resource: Resource, session: RevocableSession
     ) -> None:
-        """Track an authorized session until it is closed."""
+        """Track an authorized session until it is closed. It also ends with its connection."""
+        if principal.connection is not None:
+            principal.connection.add_session(resource.tenant, session)
         if self._access.on and not principal.is_broker:
             self._new.append(_Authorization(principal, operation, resource, session))
             if principal.login is not None:
@@ -90,10 +84,10 @@ class Reauthorizer:
     ) -> Result:
         """Run `work` and return its result.
 
-        If the principal loses its authorization meanwhile, cancel `work` and raise the
-        authorization error.
+        If the principal loses its authorization or its connection meanwhile, cancel `work` and
+        raise the reason.
         """
-        if not self._access.on or principal.is_broker:
+        if principal.connection is None and (not self._access.on or principal.is_broker):
             return await work
         task = asyncio.ensure_future(work)
         reasons: list[MagnetarError] = []

@@ -100,6 +100,8 @@ RULES: Final[Mapping[str, Need]] = {
     "permissions.set": Need.TENANT,
     "acls.list": Need.TENANT,
     "acls.set": Need.TENANT,
+    "connections.list": Need.TENANT,
+    "connections.close": Need.TENANT,
     "users.list": Need.TENANT,
     "users.set": Need.TENANT,
     "users.reencrypt": Need.CLUSTER,

@@ -8,6 +8,7 @@ from enum import Enum, IntEnum
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from broker.api.connection import Connection, TenantUse
 from broker.selector import MessageFilter
 from magnetar.errors import (
     ConnectionFailed,
@@ -56,9 +57,17 @@ class CredentialsEnded(ConnectionFailed):
     """
 
 
+class ClosedByAdministrator(CredentialsEnded):
+    """An administrator has closed the connection. Its streams get the same grace period."""
+
+
+class TooManyConnections(ConnectionFailed):
+    """A port or a tenant has reached its limit of connections at this broker."""
+
+
 @dataclass(eq=False, slots=True)
 class Login:
-    """The credentials of one open stream, which its client may renew."""
+    """The credentials of one open stream or connection, which its client may renew."""
 
     principal: Principal
     ended: bool = False
@@ -107,6 +116,8 @@ class Principal:
     login: Login | None = field(default=None, compare=False, repr=False)
     protocol: str = ""
     """The caller's protocol, for statistics. Empty means Magnetar's own."""
+    connection: Connection | None = field(default=None, compare=False, repr=False)
+    """The caller's entry in the register of connections, if it has one. It is never forwarded."""
 
     @property
     def current(self) -> Principal:
@@ -154,6 +165,17 @@ class Principal:
         if scheme not in ("ipv4", "ipv6"):
             return self.peer
         return unquote(address).rpartition(":")[0].strip("[]")
+
+    @property
+    def address(self) -> Address:
+        """The caller's host and port. The port is 0 if `peer` has none."""
+        port = self.peer.rpartition(":")[2]
+        return Address(self.host, int(port) if port.isdecimal() else 0)
+
+    def traffic(self, topic: str) -> TenantUse:
+        """Return the counters for the caller's traffic with a topic that it has opened."""
+        uses = self.connection.uses if self.connection else None
+        return (uses and uses.get(TopicName.parse(topic).tenant)) or TenantUse()
 
     def __str__(self) -> str:
         who = self.role or ("a broker" if self.is_broker else "an unknown client")

@@ -12,7 +12,7 @@ port is given.
 - `mqtt`: MQTT 3.1, 3.1.1 and 5.
 - `rocketmq`: RocketMQ 5's gRPC protocol.
 - `tcp_port`: the port that a handler listens on, and what its connections share.
-- `credentials`: the identity of a connection, which its client can renew.
+- `credentials`: the login of a connection, which enters it in the register of connections.
 - `varint`: the variable-length integers of Kafka and MQTT.
 - `grpc_tls`: TLS for the handlers that serve gRPC.
 """

@@ -1,4 +1,4 @@
-"""The identity of a connection, which its client can renew."""
+"""Logs a client in, and enters its connection in the register with its latest credentials."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
+from broker.api.connection import Connection
 from broker.api.requests import Login, Principal
 from broker.service.broker import Broker
 from magnetar.errors import Unauthorized
-from magnetar.runtime.network import Address
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.users import UserRecord, Verifier
 
@@ -32,19 +32,19 @@ def full_namespace(name: str) -> str:
 class ConnectionCredentials:
     """All producers and consumers of a connection use its latest credentials."""
 
-    def __init__(self, broker: Broker, protocol: str, address: Address, certificate: bytes) -> None:
+    def __init__(self, broker: Broker, connection: Connection, certificate: bytes) -> None:
         self._broker = broker
-        self._protocol = protocol
+        self.connection = connection
         self._certificate = certificate
         self._logins: dict[object, Login] = {}
-        host, port = address.host, address.port
+        host, port = connection.address.host, connection.address.port
         self._peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
         self.principal = Principal(self._peer, problem="the client has not logged in")
 
     async def identify(self, header: str, tenant: str = "") -> Principal:
         """Return the caller with this `authorization` header, even if it is invalid."""
         found = await self._broker.access.principal(self._peer, header, self._certificate, tenant)
-        return replace(found, protocol=self._protocol)
+        return self._on_connection(found)
 
     async def log_in(self, header: str, *, again: bool = False, tenant: str = "") -> None:
         """Set the credentials. Raises Unauthorized or ConnectionFailed.
@@ -59,7 +59,10 @@ class ConnectionCredentials:
         access, found = self._broker.access, Principal(self._peer)
         if access.on:
             found = access.principal_of_user(self._peer, user, verifier)
-        await self._accept(replace(found, protocol=self._protocol), again)
+        await self._accept(self._on_connection(found), again)
+
+    def _on_connection(self, found: Principal) -> Principal:
+        return replace(found, protocol=self.connection.protocol, connection=self.connection)
 
     async def _accept(self, found: Principal, again: bool) -> None:
         await self._broker.permit(found, "cluster.get", Resource())
@@ -68,6 +71,19 @@ class ConnectionCredentials:
         self.principal = found
         for login in self._logins.values():
             login.principal = found
+        if self.connection.login is not None:
+            self.connection.login.principal = found
+
+    async def admit(self, namespace: Resource | None = None) -> None:
+        """Finish the first login. Raises TooManyConnections.
+
+        `namespace` is the one that the connection stays in, if its protocol has one.
+        """
+        register, tenant = self._broker.connections, ""
+        if namespace is not None:
+            self.connection.tenant = namespace.tenant
+            tenant = await register.permitted_tenant(self.principal, namespace)
+        register.admit(self.connection, self.principal, tenant)
 
     def principal_for(self, stream: object) -> Principal:
         """Return the principal for a producer or consumer. Call `forget` when that has ended."""

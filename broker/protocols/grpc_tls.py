@@ -30,6 +30,10 @@ def server_credentials(tls: Tls) -> grpc.ServerCredentials:
     )
 
 
+def is_encrypted(context: Any) -> bool:
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
 def client_certificate(context: Any) -> bytes:
     """Return the certificate of a call's client in DER form, or nothing if it has none."""
     pem = b"".join(context.auth_context().get("x509_pem_cert", ()))

@@ -7,7 +7,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Protocol
 
+from broker.api.connection import Connection, Socket
 from broker.protocols.handler import HandlerContext, HandlerCounters
+from broker.service.broker import Broker
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
@@ -28,10 +30,12 @@ def certificate_of(transport: asyncio.BaseTransport) -> bytes:
     return (tls and tls.getpeercert(True)) or b""
 
 
-def too_many_connections(protocol: str, limit: int) -> str:
-    return (
-        f"limit of connections reached ({limit:,} per broker; setting {protocol}.max_connections)"
-    )
+def register(
+    broker: Broker, protocol: str, transport: asyncio.BaseTransport, socket: Socket
+) -> Connection:
+    """Add a new connection to the broker's register, which may abort an older one for it."""
+    is_encrypted = transport.get_extra_info("ssl_object") is not None
+    return broker.connections.add(protocol, peer_of(transport), socket, is_encrypted=is_encrypted)
 
 
 class ReadBuffer(bytearray):

@@ -16,6 +16,7 @@ from typing import TypeVar
 from broker.access.filtered_watches import FilteredWatch, FilteredWatches
 from broker.access.reauthorization import Ending
 from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, REPLICATE, WATCH, Resource
+from broker.api.connection import RevocableSession, TenantUse
 from broker.api.request_limits import check_consumer_name
 from broker.api.requests import (
     SHARED_ACCESS,
@@ -99,6 +100,7 @@ class Broker:
         """
         self.directory = parts.directory
         self.catalog = parts.catalog
+        self.connections = parts.connections
         self.tenant_limits = parts.tenant_limits
         self.internal_topics = parts.internal_topics
         self.schemas = parts.schemas
@@ -247,6 +249,7 @@ class Broker:
         may_be_broker = principal.is_broker or not self.access.on
         if not (may_be_broker and is_offsets_producer(name, producer_name)):
             await self.internal_topics.refuse("publish to", name)
+        use = self.connections.use(principal, PRODUCE, Resource.of(name))
         known = None
         if schema is not None and self.schemas.is_on:
             known = await self.schemas.check(name, schema, automatic=True)
@@ -267,7 +270,7 @@ class Broker:
                 session.close(permanently=not producer_epoch)
                 raise
             session.schema_version = known.version
-        self._reauthorizer.add(principal, PRODUCE, Resource.of(name), session)
+        self._keep_authorized(principal, PRODUCE, Resource.of(name), session, use)
         return session
 
     async def register_schema(
@@ -307,13 +310,15 @@ class Broker:
         client's connection.
         """
         name, request = await self._authorize_consumer(principal, request)
+        resource = Resource.of(name, request.subscription)
+        use = self.connections.use(principal, CONSUME, resource)
         opened = await self._locator.open(name, must_exist=request.must_exist)
         request = await self.topic_subscriptions.admit(
             opened, replace(request, host=principal.host, peer=principal.peer)
         )
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
         session.protocol = principal.protocol
-        self._reauthorizer.add(principal, CONSUME, Resource.of(name, request.subscription), session)
+        self._keep_authorized(principal, CONSUME, resource, session, use)
         return session
 
     async def receive(
@@ -321,11 +326,14 @@ class Broker:
     ) -> PullResult:
         """Lease messages to a pull consumer. Create the subscription first if it does not exist."""
         name, opening = await self._authorize_consumer(principal, opening)
+        use = self.connections.use(principal, CONSUME, Resource.of(name))
         opened = await self._locator.open(name)
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
         if request.subscribe_only and existing is not None:
             return PullResult(None, [], False)
         opening = await self.topic_subscriptions.admit(opened, opening)
+        if use.error is not None:
+            raise use.error
         return await self._reauthorizer.during(
             principal,
             CONSUME,
@@ -387,15 +395,30 @@ class Broker:
         await self.access.check(principal, operation, resource)
         await self.internal_topics.check(operation, resource)
 
+    def _keep_authorized(
+        self,
+        principal: Principal,
+        operation: str,
+        resource: Resource,
+        session: RevocableSession,
+        use: TenantUse,
+    ) -> None:
+        """Track a new session. End it and raise if its connection was closed while it opened."""
+        if use.error is not None:
+            session.end(use.error)
+            raise use.error
+        self._reauthorizer.add(principal, operation, resource, session)
+
     async def while_authenticated(
-        self, principal: Principal, relaying: Coroutine[object, object, None]
+        self, principal: Principal, relaying: Coroutine[object, object, None], tenant: str = ""
     ) -> None:
         """Run the coroutine `relaying` for as long as the client's credentials are valid.
 
         The coroutine relays the client's stream to the topic's owner. The owner cannot recheck the
-        credentials itself, because it never receives them.
+        credentials itself, because it never receives them. The coroutine also ends when the
+        connection's use of `tenant` is closed.
         """
-        await self.while_permitted(principal, "cluster.get", Resource(), relaying)
+        await self.while_permitted(principal, "cluster.get", Resource(tenant), relaying)
 
     async def while_permitted(
         self,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from functools import partial
 
+from broker.access.connections import ConnectionRegister
 from broker.access.control import AccessControl
-from broker.access.reauthorization import Reauthorizer
 from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import OnEnded, Principal
 from broker.cluster.balance.arrivals import Arrivals
@@ -110,8 +110,14 @@ class BrokerParts:
 
     def _build_metadata_views(self, context: BrokerContext) -> None:
         store, clock, limits = context.store, context.clock, context.settings.limits
-        self.reauthorizer = Reauthorizer(context.access, clock)
         self.tenant_limits = TenantLimitsCache(store, clock)
+        self.connections = ConnectionRegister(
+            context.settings,
+            context.access,
+            clock,
+            lambda tenant: self.tenant_limits.of(tenant).max_connections,
+        )
+        self.reauthorizer = self.connections.reauthorizer
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
         self.catalog = TopicCatalog(
             store, context.resolver, clock, self.tenant_limits.of, self._memory_topics_of

@@ -30,6 +30,8 @@ MODULES = (
     "magnetar.admin.messages",
     "magnetar.admin.permissions",
     "magnetar.admin.acls",
+    "magnetar.admin.connections",
+    "magnetar.admin.connection_values",
     "magnetar.admin.schedule",
     "magnetar.admin.schedule_values",
     "magnetar.admin.subscriptions",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from broker.api.refusal import own_code
-from broker.api.requests import CredentialsEnded
+from broker.api.requests import ClosedByAdministrator, CredentialsEnded, TooManyConnections
 from magnetar.errors import (
     BacklogQuotaExceeded,
     ConnectionFailed,
@@ -41,6 +41,7 @@ class Reason(IntEnum):
     INVALID_TOPIC_ALIAS = 0x94
     PACKET_TOO_LARGE = 0x95
     QUOTA_EXCEEDED = 0x97
+    ADMINISTRATIVE_ACTION = 0x98
     MAXIMUM_CONNECT_TIME = 0xA0
 
 
@@ -49,6 +50,10 @@ def reason_of(error: MagnetarError) -> Reason:
     if (reason := own_code(error, Reason)) is not None:
         return reason
     match error:
+        case ClosedByAdministrator():
+            return Reason.ADMINISTRATIVE_ACTION
+        case TooManyConnections():
+            return Reason.QUOTA_EXCEEDED
         case CredentialsEnded():
             return Reason.MAXIMUM_CONNECT_TIME
         case Unauthorized():

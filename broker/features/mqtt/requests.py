@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
+from broker.api.connection import RevocableSession
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.server import LinkServer

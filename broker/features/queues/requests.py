@@ -14,8 +14,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.api.connection import RevocableSession
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
 from broker.features.context import RequestContext

@@ -6,15 +6,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from broker.access.rules import Resource
+from broker.api.connection import Socket, TenantUse
 from broker.features.queues.exchanges.appender import Publisher
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import Table
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
-from broker.protocols.tcp_port import WriteBuffer, certificate_of, peer_of
+from broker.protocols.tcp_port import WriteBuffer, certificate_of, register
 from broker.service.broker import Broker
 from magnetar.concurrency.waiters import Waiters
-from magnetar.errors import MagnetarError
 from metadata.brokers import AMQP
 
 SPARE_NAMES: Final = 100
@@ -29,17 +30,17 @@ class Client:
         self,
         broker: Broker,
         transport: asyncio.Transport,
-        fail: Callable[[MagnetarError], None],
+        socket: Socket,
     ) -> None:
         self.broker = broker
         self.requests = broker.exchanges
         self.limits = broker.settings.amqp
-        self.fail = fail
+        self.fail = socket.end
         """Closes the connection with an error."""
-        self.address = peer_of(transport)
-        self.credentials = ConnectionCredentials(
-            broker, AMQP, self.address, certificate_of(transport)
-        )
+        self.connection = register(broker, AMQP, transport, socket)
+        self.address = self.connection.address
+        self.traffic = TenantUse()
+        self.credentials = ConnectionCredentials(broker, self.connection, certificate_of(transport))
         self.principal = self.credentials.principal
         self.connection_id = f"{broker.random.getrandbits(96):x}"
         self.publisher = Publisher(self.connection_id)
@@ -64,6 +65,10 @@ class Client:
         """Return whether the client has announced this capability in its handshake."""
         found = self.client_properties.get("capabilities")
         return isinstance(found, dict) and found.get(capability) is True
+
+    def use(self, operation: str, resource: Resource) -> None:
+        """Note an authorized PRODUCE or CONSUME in the register. Raises TooManyConnections."""
+        self.traffic = self.broker.connections.use(self.principal, operation, resource)
 
     def hold(self, queue: str) -> None:
         """Delete this queue at the end, if it is exclusive to this connection."""
@@ -92,6 +97,7 @@ class Client:
 
     def send_message(self, channel: int, message: Message, method: Method, *values: Any) -> None:
         """Write a method frame, followed by the message's header and body frames."""
+        self.traffic.count_out(1, len(message.body))
         self.write(
             method_frame(channel, method, *values),
             *content_frames(channel, message, self.max_frame_bytes),

@@ -17,11 +17,10 @@ from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.login import shake_hands, update_secret
 from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
 from broker.protocols.handler import HandlerContext
-from broker.protocols.tcp_port import OpenConnection, ReadBuffer, too_many_connections
+from broker.protocols.tcp_port import OpenConnection, ReadBuffer
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
-from metadata.brokers import AMQP
 
 READ_AHEAD_BYTES: Final = 1 << 20
 MAX_LOGIN_FRAME_BYTES: Final = 32 << 10
@@ -56,7 +55,7 @@ class AmqpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
-        self._client = Client(self._context.broker, self._transport, self._fail)
+        self._client = Client(self._context.broker, self._transport, self)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
             self._serve(), name=f"AMQP client {self._client.address}"
@@ -92,14 +91,15 @@ class AmqpConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Begin the closing handshake, because the broker is stopping."""
-        self._fail(Refusal(Code.CONNECTION_FORCED, "the broker is stopping; use another one"))
+        self.end(Refusal(Code.CONNECTION_FORCED, "the broker is stopping; use another one"))
 
     def abort(self) -> None:
         """Drop the socket without the closing handshake."""
         self._task.cancel()
         self._transport.abort()
 
-    def _fail(self, error: MagnetarError) -> None:
+    def end(self, error: MagnetarError) -> None:
+        """Begin the closing handshake with this error."""
         self._failure = self._failure or error
         self._interrupt_after(0)
 
@@ -111,6 +111,7 @@ class AmqpConnection(asyncio.Protocol):
     def _ended(self, _task: asyncio.Task[None]) -> None:
         self._release()
         self._client.flush()
+        self._context.broker.connections.remove(self._client.connection)
         self._connections.discard(self)
         if self._client.is_write_paused:
             self._transport.abort()
@@ -138,7 +139,7 @@ class AmqpConnection(asyncio.Protocol):
                     self._limit.reschedule(None)
                 beating = asyncio.create_task(self._beat(), name="AMQP heartbeats")
                 try:
-                    await client.broker.while_authenticated(client.principal, self._handle_frames())
+                    await self._handle_frames()
                 finally:
                     beating.cancel()
         except (_Disconnected, TimeoutError):
@@ -160,10 +161,6 @@ class AmqpConnection(asyncio.Protocol):
             client.write(methods.PROTOCOL_HEADER)
             raise _Disconnected
         del self._received[:size]
-        if len(self._connections) > client.limits.max_connections:
-            raise Refusal(
-                Code.RESOURCE_ERROR, too_many_connections(AMQP, client.limits.max_connections)
-            )
         await shake_hands(client, self._context.cluster_id, self._expect)
         self._is_open = True
 

@@ -13,7 +13,7 @@ from broker.access.rules import CONSUME
 from broker.api.refusal import Refusal
 from broker.cluster.links.link_pb2 import Attach, Outcome
 from broker.features.queues.exchanges.receiver import Held, Kind, Receiver
-from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
+from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO, queue_resource
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.values import Queue
@@ -146,6 +146,7 @@ class Consuming:
         found = await client.requests.link(
             client.principal, CONSUME, client.namespace, name, client.connection_id
         )
+        client.use(CONSUME, queue_resource(client.namespace, name))
         return found.receiver
 
     async def consume(

@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import Final
 
 from broker.api.refusal import own_code
-from broker.api.requests import NotServing
+from broker.api.requests import NotServing, TooManyConnections
 from broker.features.queues.routing.table import MAX_SHORT_STRING_BYTES
 from magnetar import errors
 
@@ -51,6 +51,7 @@ _CODES: Final[dict[type, Code]] = {
     errors.AlreadyClosed: Code.CONNECTION_FORCED,
     errors.ConnectionFailed: Code.CONNECTION_FORCED,
     NotServing: Code.CONNECTION_FORCED,
+    TooManyConnections: Code.RESOURCE_ERROR,
 }
 
 

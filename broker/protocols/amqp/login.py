@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from broker.access.rules import Resource
 from broker.api.refusal import Refusal
 from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Client
@@ -42,7 +43,8 @@ async def shake_hands(
     }
     client.send(0, Method.CONNECTION_START, 0, 9, encode_table(properties), MECHANISMS, b"en_US")
     given, mechanism, response, _locale = await expect(Method.CONNECTION_START_OK)
-    client.client_properties = decode_table(given)
+    client.client_properties = about = decode_table(given)
+    client.connection.describe_client(*map(about.get, ("product", "version", "connection_name")))
     client.user, header = _credentials(mechanism, response)
     # A plain name may mean a user of the virtual host's tenant, which the client names last.
     needs_host = (
@@ -77,6 +79,7 @@ async def shake_hands(
             Code.NOT_ALLOWED,
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",
         ) from None
+    await client.credentials.admit(Resource.named(namespace=client.namespace))
     client.send(0, Method.CONNECTION_OPEN_OK, "")
 
 

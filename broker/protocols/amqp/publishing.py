@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from broker.access.rules import PRODUCE
 from broker.api.refusal import Refusal
 from broker.features.queues.exchanges.appender import QueueFull
 from broker.features.queues.requests import REPLY_TO, check_size
@@ -17,6 +18,7 @@ from broker.features.queues.routing.values import Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header
+from broker.service.administration.exchanges import routing_resource
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
 
@@ -59,6 +61,8 @@ class Publishing:
         self._failure: MagnetarError | None = None
         self._permitted: set[tuple[str, ...]] = set()
         self._permitted_until_s = 0.0
+        self._targets: set[tuple[str, str]] = set()
+        """The exchanges, and the keys of the default exchange, that the register knows."""
         client.waits_until_stored[number] = self.stored
 
     @property
@@ -106,6 +110,7 @@ class Publishing:
             message = Message(incoming.exchange, incoming.routing_key, incoming.properties, body)
             if self._client.broker.access.on:
                 await self._authorize(message)
+            self._count(message)
             if self.transaction is None:
                 self._buffer(-self._buffered_bytes)
                 await self._publish(message, incoming.is_mandatory)
@@ -156,6 +161,15 @@ class Publishing:
         if names not in self._permitted:
             await client.requests.check_publish(client.principal, client.namespace, message)
             self._permitted.add(names)
+
+    def _count(self, message: Message) -> None:
+        client, exchange = self._client, message.exchange
+        if (target := (exchange, "" if exchange else message.routing_key)) not in self._targets:
+            client.use(PRODUCE, routing_resource(client.namespace, exchange, None, target[1]))
+            if len(self._targets) >= MAX_PERMITTED:
+                self._targets.clear()
+            self._targets.add(target)
+        client.traffic.count_in(1, len(message.body))
 
     # --- storing
 

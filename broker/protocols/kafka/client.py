@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from broker.access.audit import audited
 from broker.access.rules import LOOKUP, Resource
+from broker.api.connection import Connection, TenantUse
 from broker.api.internal_topics import stores_state
 from broker.api.requests import SYSTEM, Principal, TopicDescription
 from broker.features.groups.coordinator import Coordinator
@@ -22,9 +23,7 @@ from broker.service.administration.requests import AdministrationApi, AuditEntry
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound
-from magnetar.runtime.network import Address
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
-from metadata.brokers import KAFKA
 
 MAX_NAME_CHARACTERS: Final = 240
 """This leaves room for the suffix of a partition."""
@@ -49,13 +48,14 @@ def is_visible(name: TopicName) -> bool:
 class Client:
     """The state that the request handlers of one connection share."""
 
-    def __init__(self, context: HandlerContext, address: Address, certificate: bytes) -> None:
+    def __init__(self, context: HandlerContext, connection: Connection, certificate: bytes) -> None:
         self.context = context
         self.broker = context.broker
         self.requests = context.broker.by_offset
         self.limits = context.broker.settings.kafka
-        self.address = address
-        self.credentials = ConnectionCredentials(context.broker, KAFKA, address, certificate)
+        self.connection = connection
+        self.address = connection.address
+        self.credentials = ConnectionCredentials(context.broker, connection, certificate)
         self.namespace = Resource(DEFAULT_TENANT, DEFAULT_NAMESPACE)
         self.header = Header(API_VERSIONS, 0, 0)
         """The header of the request that is being handled."""
@@ -64,6 +64,11 @@ class Client:
     @property
     def principal(self) -> Principal:
         return self.credentials.principal
+
+    @property
+    def traffic(self) -> TenantUse:
+        """The counters of the connection's traffic."""
+        return self.connection.uses.get(self.namespace.tenant) or TenantUse()
 
     def name_of(self, local: str) -> TopicName:
         """Return the name of a topic in this connection's namespace. Raises InvalidTopicName."""

@@ -41,10 +41,14 @@ from broker.protocols.tcp_port import (
     OpenConnection,
     ReadBuffer,
     certificate_of,
-    peer_of,
-    too_many_connections,
+    register,
 )
-from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidFrame, Unauthorized
+from magnetar.errors import (
+    AlreadyClosed,
+    InvalidFrame,
+    MagnetarError,
+    Unauthorized,
+)
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import KAFKA
@@ -80,14 +84,14 @@ class KafkaConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
-        address = peer_of(transport)
-        self._client = Client(self._context, address, certificate_of(transport))
+        connection = register(self._context.broker, KAFKA, transport, self)
+        self._client = Client(self._context, connection, certificate_of(transport))
         self._login = Login(self._client)
         self._producers = Producers(self._client)
         self._handlers = _handlers(self._client, self._login, self._producers)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
-            self._serve(), name=f"Kafka client {address}"
+            self._serve(), name=f"Kafka client {connection.address}"
         )
         self._task.add_done_callback(self._ended)
 
@@ -121,6 +125,15 @@ class KafkaConnection(asyncio.Protocol):
         """Stop handling requests, send the responses that are ready, and close the socket."""
         self._task.cancel()
 
+    def end(self, error: MagnetarError) -> None:
+        """Log the reason and close the connection. Kafka's protocol cannot tell the client why."""
+        self._log_closing(str(error))
+        self.close()
+
+    def _log_closing(self, reason: str) -> None:
+        if _closings.should_log((address := self._client.address).host):
+            _log.info("closing the connection of Kafka client %s: %s", address, reason)
+
     def abort(self) -> None:
         self._task.cancel()
         self._transport.abort()
@@ -129,6 +142,7 @@ class KafkaConnection(asyncio.Protocol):
         self._respond()
         self._producers.close()
         self._client.closed()
+        self._context.broker.connections.remove(self._client.connection)
         if self._is_lost:
             self._connections.discard(self)
         elif self._is_write_paused:
@@ -141,21 +155,16 @@ class KafkaConnection(asyncio.Protocol):
     async def _serve(self) -> None:
         limits = self._limits
         try:
-            if len(self._connections) > limits.max_connections:
-                raise ConnectionFailed(too_many_connections(KAFKA, limits.max_connections))
             self._must_finish = True
             async with asyncio.timeout(limits.login_timeout_s):
                 await self._login.start()
                 while not self._login.is_done:
                     await self._handle_next()
-            principal = self._client.credentials.principal_for(self)
-            await self._client.broker.while_authenticated(principal, self._handle_all())
+            await self._handle_all()
         except AlreadyClosed:
             pass
         except FAILURES as error:
-            if _closings.should_log((address := self._client.address).host):
-                reason = str(error) or "a timeout of the settings kafka.* has passed"
-                _log.info("closing the connection of Kafka client %s: %s", address, reason)
+            self._log_closing(str(error) or "a timeout of the settings kafka.* has passed")
             if isinstance(error, TimeoutError):
                 self._transport.abort()
         except Exception:
@@ -180,6 +189,8 @@ class KafkaConnection(asyncio.Protocol):
         self._must_finish = isinstance(request, records.ProduceRequest) and not request.acks
         if self._is_lost and not self._must_finish:
             raise AlreadyClosed("the client has disconnected")
+        if header.client_id != self._client.header.client_id:
+            self._client.connection.describe_client(client_id=header.client_id)
         self._client.header = header
         if request is None:
             response: object = cluster.ApiVersionsResponse(Code.UNSUPPORTED_VERSION, _API_RANGES)
@@ -249,7 +260,10 @@ class KafkaConnection(asyncio.Protocol):
             self._transport.write(b"".join(frames))
 
 
-async def _api_versions(_request: cluster.ApiVersionsRequest) -> cluster.ApiVersionsResponse:
+async def _api_versions(
+    client: Client, request: cluster.ApiVersionsRequest
+) -> cluster.ApiVersionsResponse:
+    client.connection.describe_client(request.client_name, request.client_version)
     return cluster.ApiVersionsResponse(apis=_API_RANGES)
 
 
@@ -258,7 +272,7 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
     members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
     transactions, credentials = Transactions(client), Users(client)
     return {
-        cluster.ApiVersionsRequest: _api_versions,
+        cluster.ApiVersionsRequest: partial(_api_versions, client),
         cluster.SaslHandshakeRequest: login.handshake,
         cluster.SaslAuthenticateRequest: login.authenticate,
         cluster.MetadataRequest: brokers.metadata,

@@ -88,7 +88,7 @@ class Fetch:
         self._left_bytes = max(min(request.max_bytes, max_bytes), 1)
         self._wait_s = min(max(request.max_wait_ms, 0) / 1000, MAX_WAIT_S)
         self._ready = ready
-        self._size_bytes = 0
+        self._size_bytes = self.messages = 0
         self.has_error = self._is_full = self._has_full_partition = False
 
     async def run(self, reads: Sequence[Read]) -> None:
@@ -163,6 +163,7 @@ class Fetch:
                 self._is_full |= size_bytes + batch_bytes > self._left_bytes
                 break
             read.parts += parts
+            self.messages += len(fetched.offsets)
             size_bytes, last = size_bytes + batch_bytes, fetched
         if last is not None:
             read.fetcher.served(read.offset, last, size_bytes)
@@ -216,11 +217,10 @@ class Fetches:
     async def _refusal(self, topic: str, acl_operation: str) -> Exception | None:
         client = self._client
         try:
-            await client.broker.permit(
-                client.principal,
-                CONSUME,
-                Resource.of(client.name_of(topic)).requiring(acl_operation),
-            )
+            resource = Resource.of(client.name_of(topic))
+            await client.broker.permit(client.principal, CONSUME, resource.requiring(acl_operation))
+            if not acl_operation:
+                client.broker.connections.use(client.principal, CONSUME, resource)
         except FAILURES as error:
             return error
         return None
@@ -248,6 +248,8 @@ class Fetches:
                 else:
                     reads.append(Read(fetcher, wanted, result, ready))
         await fetch.run(reads)
+        size_bytes = sum(len(one.result.records or b"") for one in reads)
+        self._client.traffic.count_out(fetch.messages, size_bytes)
         return FetchResponse(topics=topics)
 
     async def list_offsets(self, request: ListOffsetsRequest) -> ListOffsetsResponse:

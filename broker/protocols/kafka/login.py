@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from broker.access.providers import WRONG_PASSWORD
 from broker.access.rules import Resource, namespace_resource
 from broker.api.request_limits import shortened
+from broker.api.requests import TooManyConnections
 from broker.protocols.credentials import password_header
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
@@ -66,9 +67,14 @@ class Login:
             client.credentials.principal, self.is_done = found, True
 
     async def check(self) -> None:
-        """Raise Unauthorized unless the client may send a request other than those of the login."""
+        """Raise Unauthorized unless the client may send a request other than those of the login.
+
+        The first such request of a client without SASL can raise TooManyConnections.
+        """
         if not self.is_done:
             await self._client.credentials.log_in("")
+        if not self.is_in_use:
+            await self._client.credentials.admit(self._client.namespace)
         self.is_done = self.is_in_use = True
 
     async def handshake(self, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
@@ -97,7 +103,7 @@ class Login:
                 token = await self._verify(self._challenged, request.token)
         except UnicodeDecodeError:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, "not UTF-8")
-        except (Unauthorized, InvalidArgument) as error:
+        except (Unauthorized, InvalidArgument, TooManyConnections) as error:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, shortened(str(error)))
         self.has_failed = False
         if self._challenged is not None or (ends_ms := client.principal.ends_ms) is None:
@@ -110,7 +116,7 @@ class Login:
         namespace = _namespace(named)
         self._check_namespace(namespace)
         await self._client.credentials.log_in(header, again=self.is_in_use, tenant=namespace.tenant)
-        self._finish(namespace)
+        await self._finish(namespace)
         return b""
 
     async def _challenge(self, first: bytes) -> bytes:
@@ -134,14 +140,16 @@ class Login:
             raise Unauthorized(WRONG_PASSWORD)
         self._check_namespace(namespace)
         await self._client.credentials.log_in_user(user, proved[0], again=self.is_in_use)
-        self._finish(namespace)
+        await self._finish(namespace)
         return exchange.signature(proved[0].server_key)
 
     def _check_namespace(self, namespace: Resource) -> None:
         if self.is_in_use and namespace != self._client.namespace:
             raise Unauthorized("the new credentials name another namespace; connect again")
 
-    def _finish(self, namespace: Resource) -> None:
+    async def _finish(self, namespace: Resource) -> None:
+        if not self.is_in_use:
+            await self._client.credentials.admit(namespace)
         self._client.namespace, self.is_done, self.is_in_use = namespace, True, True
         self._mechanism, self._challenged, self.expects_bare_token = "", None, False
 

@@ -225,6 +225,7 @@ class Producers:
         if not all(producer.publish(batch, part) for part in parts):
             raise NotOwner(f"{session.topic} is moving; send the batch again")
         batch.result.append_time_ms = append_time_ms or -1
+        self.client.traffic.count_in(header.records, len(batch.content))
         self._unyielded_bytes += len(checked.content)
         if self._unyielded_bytes > TURN_BYTES:
             self._unyielded_bytes = 0

@@ -6,7 +6,8 @@ import asyncio
 import logging
 from typing import Final, cast
 
-from broker.access.rules import CONSUME, PRODUCE
+from broker.access.rules import CONSUME, PRODUCE, Resource
+from broker.api.connection import TenantUse
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.link import MqttLink
@@ -20,8 +21,7 @@ from broker.protocols.tcp_port import (
     OpenConnection,
     WriteBuffer,
     certificate_of,
-    peer_of,
-    too_many_connections,
+    register,
 )
 from broker.service.broker import Broker
 from broker.topic.publishing.own_producer import HEADER_BYTES
@@ -72,7 +72,8 @@ class MqttConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the time limit for the login."""
         self._transport = cast("asyncio.Transport", transport)
-        self._address, self._loop = peer_of(transport), asyncio.get_running_loop()
+        self._entry = register(self._broker, MQTT, transport, self)
+        self._address, self._loop = self._entry.address, asyncio.get_running_loop()
         self._connections.add(self)
         timeout_s = self._broker.settings.mqtt.login_timeout_s
         error = OperationTimeout(
@@ -114,6 +115,7 @@ class MqttConnection(asyncio.Protocol):
         if self.closed:
             return
         self.closed = True
+        self._broker.connections.remove(self._entry)
         if self._logging_in is not None:
             self._logging_in.cancel()
         if self._link is not None:
@@ -193,8 +195,14 @@ class MqttConnection(asyncio.Protocol):
         elif kind == Event.DISCONNECT:
             self._leave(event)
         elif kind != Event.PUBLISH or self._may_publish(event):
-            if kind == Event.SUBSCRIBE:
+            if kind == Event.PUBLISH:
+                if not self._traffic.published:
+                    self._use(PRODUCE)
+                self._traffic.count_in(1, len(event.message.payload))
+            elif kind == Event.SUBSCRIBE:
                 self._mark_forbidden(event)
+                if not all(one.reason for one in event.filters):
+                    self._use(CONSUME)
             if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
                 event.credit_bytes = len(body) + REQUEST_OVERHEAD_BYTES
                 self._pending_bytes += event.credit_bytes
@@ -225,15 +233,14 @@ class MqttConnection(asyncio.Protocol):
         broker, connect = self._broker, login.event.connect
         is_from_other_site = self._websocket is not None and self._websocket.is_from_other_site
         certificate = b"" if is_from_other_site else certificate_of(self._transport)
-        credentials = ConnectionCredentials(broker, MQTT, self._address, certificate)
+        credentials = ConnectionCredentials(broker, self._entry, certificate)
         has_id = bool(connect.client_id)
         try:
-            if len(self._connections) > (limit := broker.settings.mqtt.max_connections):
-                raise Refusal(Reason.QUOTA_EXCEEDED, too_many_connections(MQTT, limit))
             self._login: Accepted = await log_in(
                 broker, credentials, login, self._codec.version, self
             )
             max_bytes = await broker.mqtt.max_message_bytes(self._login.topic)
+            self._admit(connect.client_id)
             link = broker.mqtt.link(self._login.topic)
             self._number, self._link = await link.add(self), link
         except (InvalidArgument, TopicNotFound) as error:  # the user name chooses the topic
@@ -249,6 +256,17 @@ class MqttConnection(asyncio.Protocol):
         if not has_id:
             self._connack[Property.ASSIGNED_CLIENT_ID] = connect.client_id
         link.submit(self._number, login.event)
+
+    def _admit(self, client_id: str) -> None:
+        entry, (principal, topic, _) = self._entry, self._login
+        entry.tenant = topic.tenant
+        entry.describe_client(client_id=client_id)
+        self._broker.connections.admit(entry, principal, topic.tenant)
+        self._traffic: TenantUse = principal.traffic(topic.full)
+
+    def _use(self, operation: str) -> None:
+        principal, topic, _ = self._login
+        self._traffic = self._broker.connections.use(principal, operation, Resource.of(topic))
 
     def _accept(self, event: Event) -> None:
         if self._connack.pop(Property.SESSION_EXPIRY) != event.expiry_s:
@@ -293,6 +311,9 @@ class MqttConnection(asyncio.Protocol):
         packet = self._codec.encode(event)
         self._taken_bytes += event.credit_bytes
         if len(packet) <= self._codec.max_packet_bytes:
+            if not self._traffic.consumed:  # a resumed session need not subscribe again
+                self._traffic.add_topic(self._login.topic.full, publishes=False)
+            self._traffic.count_out(1, len(event.message.payload))
             self._outgoing.write(packet)
             return
         if _closings.should_log(self._address.host):

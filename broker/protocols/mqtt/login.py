@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from broker.access.reauthorization import RevocableSession
 from broker.access.rules import CONSUME, PRODUCE
+from broker.api.connection import RevocableSession
 from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
 from broker.features.mqtt.reasons import Reason

@@ -10,8 +10,9 @@ from typing import Any, Final
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import encode
-from broker.protocols.tcp_port import WriteBuffer, peer_of
+from broker.protocols.tcp_port import WriteBuffer, register
 from magnetar.errors import InvalidArgument
+from metadata.brokers import PULSAR
 
 NO_REQUEST: Final = (1 << 64) - 1
 """The request id of a command that the broker sends on its own."""
@@ -30,7 +31,8 @@ class Client:
         self.context = context
         self.broker = broker = context.broker
         self.limits = broker.settings.pulsar
-        self.address = peer_of(transport)
+        self.connection = register(broker, PULSAR, transport, self)
+        self.address = self.connection.address
         self.max_message_bytes = 0
         self.is_go_client = False
         """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""
@@ -137,6 +139,11 @@ class Client:
         self._frames.flush()
         self._transport.close()
 
+    def end(self, error: Exception) -> None:
+        """Send an error that belongs to no request, and close the connection."""
+        self.send("error", request_id=NO_REQUEST, **error_fields(error))
+        self.close()
+
     def abort(self, reason: str = "") -> None:
         """Drop the connection without sending what was written. Log the reason, if any."""
         if reason:
@@ -146,5 +153,6 @@ class Client:
     def closed(self) -> None:
         """Cancel all tasks, because the connection has ended."""
         self.is_closed = True
+        self.broker.connections.remove(self.connection)
         for task in self._tasks:
             task.cancel()

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
+from broker.api.connection import MAX_TEXT_CHARACTERS
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
@@ -18,10 +20,9 @@ from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.producers import Producers
 from broker.protocols.pulsar.schemas import Schemas
 from broker.protocols.pulsar.transactions import Transactions
-from broker.protocols.tcp_port import OpenConnection, certificate_of, too_many_connections
+from broker.protocols.tcp_port import OpenConnection, certificate_of
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
-from metadata.brokers import PULSAR
 
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
@@ -30,6 +31,7 @@ CPP_CLIENT: Final = "Pulsar-CPP"
 METADATA_BYTES: Final = 8 << 10
 """How much less than the policy allows is announced, because clients count only the payload."""
 
+_NAME_AND_VERSION: Final = re.compile(r"(.+?)[- ]v?(\d.*)")
 _log = logging.getLogger(__name__)
 
 
@@ -54,10 +56,7 @@ class PulsarConnection(asyncio.Protocol):
         self._consumers = Consumers(client, login, self._schemas, self._seeks)
         client.on_drained = self._consumers.resume
         self._connections.add(client)
-        if len(self._connections) > client.limits.max_connections:
-            client.abort(too_many_connections(PULSAR, client.limits.max_connections))
-        else:
-            client.spawn(self._keep_alive())
+        client.spawn(self._keep_alive())
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.discard(self.client)
@@ -102,9 +101,12 @@ class PulsarConnection(asyncio.Protocol):
                 )
             await self._login.connect(request)
             max_bytes = (await client.broker.resolver.of_cluster()).max_message_size_bytes
+            await self._login.admit()
         except Exception as error:
-            self._refuse(error)
+            client.end(error)
             return
+        named = _NAME_AND_VERSION.fullmatch(str(request.client_version)[:MAX_TEXT_CHARACTERS])
+        client.connection.describe_client(*(named.groups() if named else [request.client_version]))
         client.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
         client.is_cpp_client = str(request.client_version).startswith(CPP_CLIENT)
         client.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)
@@ -124,11 +126,7 @@ class PulsarConnection(asyncio.Protocol):
         except ConnectionFailed:
             return  # the provider is unavailable, and the next challenge tries again
         except MagnetarError as error:
-            self._refuse(error)
-
-    def _refuse(self, error: Exception) -> None:
-        self.client.send("error", request_id=NO_REQUEST, **error_fields(error))
-        self.client.close()
+            self.client.end(error)
 
     def _all_commands(self) -> dict[str, Callable[[Any], Any]]:
         client, producers, consumers = self.client, self._producers, self._consumers

@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
+from broker.api.connection import TenantUse
 from broker.api.requests import (
     ConsumerEvent,
-    CredentialsEnded,
     Delivery,
     InitialPosition,
     MessagePosition,
@@ -193,6 +193,7 @@ class Consumer:
         self._consumers = consumers
         self._client = consumers.client
         self._request = request
+        self._traffic = TenantUse()
         self._is_shared = request.type in (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
         self._epoch = request.consumer_epoch if request.HasField("consumer_epoch") else None
         self._is_renumbered = request.read_compacted and request.durable
@@ -236,6 +237,7 @@ class Consumer:
                 client.unsent_bytes,
                 self._on_event,
             )
+            self._traffic = consumers.login.principal.traffic(opening.topic)
             await consumers.schemas.consumer_opened(opening.topic, opening.schema)
             if self.session.closed:
                 raise NotOwner(f"{opening.topic} closed the new consumer; subscribe again")
@@ -299,7 +301,8 @@ class Consumer:
                 session.permits -= sum(one.messages for one in batches) - charged
             elif self._is_shared:
                 self._chunks.add(delivery, session.held)
-            for entry_id, batch, _, pending in batches:
+            for entry_id, batch, messages, pending in batches:
+                self._traffic.count_out(messages, len(batch))
                 client.write(
                     encode(
                         "deliver",
@@ -544,8 +547,6 @@ class Consumer:
     def _on_ended(self, error: MagnetarError) -> None:
         if self._opening is None:
             self._finish()
-        if isinstance(error, CredentialsEnded):
-            self._client.close()
 
     def discard(self, *, close_soon: bool = False) -> None:
         """Forget the consumer without telling its client.

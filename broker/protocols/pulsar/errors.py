@@ -7,7 +7,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from broker.api.request_limits import shortened
-from broker.api.requests import NotPermitted, NotServing
+from broker.api.requests import NotPermitted, NotServing, TooManyConnections
 from magnetar import errors
 
 _log = logging.getLogger(__name__)
@@ -27,6 +27,7 @@ class Code(IntEnum):
     CHECKSUM = 9
     TOPIC_NOT_FOUND = 11
     CONSUMER_NOT_FOUND = 13
+    TOO_MANY_REQUESTS = 14
     TOPIC_TERMINATED = 15
     PRODUCER_BUSY = 16
     INCOMPATIBLE_SCHEMA = 18
@@ -56,6 +57,7 @@ _CODES: Final[dict[type, Code]] = {
     CoordinatorUnavailable: Code.COORDINATOR_NOT_FOUND,
     NotPermitted: Code.AUTHORIZATION,
     NotServing: Code.SERVICE_NOT_READY,
+    TooManyConnections: Code.TOO_MANY_REQUESTS,
     WrongTransactionStatus: Code.INVALID_TRANSACTION_STATUS,
     errors.BacklogQuotaExceeded: Code.QUOTA_EXCEEDED,
     errors.ConnectionFailed: Code.METADATA,

@@ -10,7 +10,6 @@ from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
 from magnetar.errors import NotSupported
-from metadata.brokers import PULSAR
 
 REFRESH: Final = b"PulsarAuthRefresh"
 """The challenge at which a client gets new credentials from its provider."""
@@ -22,7 +21,7 @@ class ConnectionLogin(ConnectionCredentials):
     """The credentials of a Pulsar connection, which its client renews when challenged."""
 
     def __init__(self, client: Client, certificate: bytes) -> None:
-        super().__init__(client.broker, PULSAR, client.address, certificate)
+        super().__init__(client.broker, client.connection, certificate)
         self._client = client
         self._method = ""
 

@@ -13,7 +13,8 @@ from contextlib import suppress
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.api.requests import Access, AccessMode, ChecksumMismatch, CredentialsEnded, Receipt
+from broker.api.connection import TenantUse
+from broker.api.requests import Access, AccessMode, ChecksumMismatch, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.errors import Code, error_fields
@@ -136,6 +137,7 @@ class Producer:
         self._producers = producers
         self._client = producers.client
         self._session: ProducerSession | None = None
+        self._traffic = TenantUse()
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
         self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
@@ -210,6 +212,7 @@ class Producer:
                 raise ProducerFenced(str(error)) from None  # as Pulsar responds
             raise
         session.stops_at_refusal = True
+        self._traffic = principal.traffic(session.topic)
         if (refusal := session.quota_refusal()) is not None:
             raise refusal
         if request.initial_subscription:
@@ -316,6 +319,7 @@ class Producer:
             self._finish_if_done()
         else:
             self._published.append(request)
+            self._traffic.count_in(checked.messages, len(batch))
 
     def _on_receipts(self, receipts: list[Receipt]) -> None:
         for receipt in receipts:
@@ -394,8 +398,6 @@ class Producer:
         if self._is_open and not self._is_discarded:
             self._refused = None
             self._finish()
-        if isinstance(error, CredentialsEnded):
-            self._client.close()
 
     def discard(self, *, permanently: bool = False) -> None:
         """Forget the producer without telling its client."""

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
-from broker.access.rules import CONSUME
+from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller, Group
@@ -57,7 +57,10 @@ class Consuming:
             await self._renewals.give_back_attempt(caller, group, request.attempt_id)
         options = self._options(caller, request)
         async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
+            topic = Resource.named(topic=group.topic)
+            use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
             received = await allowed.receive(options)
+        use.count_out(len(received.messages), sum(len(one.payload) for one in received.messages))
         if received.end_of_topic:  # after an empty response, the client would poll without a pause
             raise TopicTerminated(f"{group.topic} is terminated, and has no more messages")
         if ack_ids := [one.ack_id for one in received.messages]:

@@ -10,7 +10,12 @@ from typing import Final
 
 from broker.api.refusal import Refusal, own_code
 from broker.api.request_limits import shortened
-from broker.api.requests import CredentialsEnded, NotPermitted
+from broker.api.requests import (
+    ClosedByAdministrator,
+    CredentialsEnded,
+    NotPermitted,
+    TooManyConnections,
+)
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.service.gateway.values import Overloaded, PartlyStored
 from magnetar import errors
@@ -21,6 +26,7 @@ _CODES: Final[dict[type, pb.Code.ValueType]] = {
     NotPermitted: pb.FORBIDDEN,
     errors.Unauthorized: pb.UNAUTHORIZED,
     CredentialsEnded: pb.UNAUTHORIZED,
+    ClosedByAdministrator: pb.FORBIDDEN,
     errors.InvalidTopicName: pb.ILLEGAL_TOPIC,
     errors.MessageTooLarge: pb.MESSAGE_BODY_TOO_LARGE,
     errors.InvalidArgument: pb.BAD_REQUEST,
@@ -32,6 +38,7 @@ _CODES: Final[dict[type, pb.Code.ValueType]] = {
     errors.ProducerBusy: pb.FORBIDDEN,
     errors.BacklogQuotaExceeded: pb.TOO_MANY_REQUESTS,
     Overloaded: pb.TOO_MANY_REQUESTS,
+    TooManyConnections: pb.TOO_MANY_REQUESTS,
     errors.NotSupported: pb.UNSUPPORTED,
     errors.OperationTimeout: pb.PROXY_TIMEOUT,
     errors.MagnetarError: pb.INTERNAL_SERVER_ERROR,

@@ -40,12 +40,14 @@ class Producing:
             if (one.topic, conversion.type_of(one.system_properties)) != (first.topic, kind):
                 raise InvalidArgument("the messages differ in topic or type; send them separately")
         async with self._context.gateway.request(caller.principal, PRODUCE, topic.full) as allowed:
+            use = self._broker.connections.use(caller.principal, PRODUCE, Resource.of(topic))
             messages = self._converted(request)
             if kind == pb.TRANSACTION:
                 if self._broker.format_level() < HALF_MESSAGES:
                     raise NotSupported("half messages need this release on all servers; upgrade")
                 self._telemetry.add_topic(caller, topic, first.topic)
             results = await allowed.publish(PublishRequest(messages))
+        use.count_in(len(messages), sum(len(one.body) for one in request.messages))
         response = pb.SendMessageResponse(status=OK)
         for one, result in zip(request.messages, results, strict=True):
             entry = response.entries.add(status=OK, message_id=one.system_properties.message_id)

@@ -88,7 +88,7 @@ class Service:
 
     async def _call(self, method: Method, _requests: object, context: Any) -> None:
         try:
-            caller = await authenticate(self._broker, context)
+            caller = self.telemetry.on_connection(await authenticate(self._broker, context))
             self.renewals.seen(caller)
             response = await method(caller, context)
         except _Gone:
@@ -121,7 +121,7 @@ class Service:
     async def _serve_telemetry(self, caller: Caller, context: Any) -> None:
         read = partial(_read, pb.TelemetryCommand, context)
         try:
-            await self.telemetry.serve(caller, read, partial(_write, context))
+            await self.telemetry.serve(caller, context, read, partial(_write, context))
         except asyncio.CancelledError:
             self.renewals.forget_all(caller)  # the connection may have lost a response too
             raise

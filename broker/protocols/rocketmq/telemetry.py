@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
 
+from broker.access.rules import Resource
+from broker.api.connection import Connection
 from broker.api.refusal import Refusal
+from broker.protocols.credentials import full_namespace
+from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
-from broker.service.gateway.values import Overloaded
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName
+from metadata.brokers import ROCKETMQ
 
 MAX_TOPICS: Final = 1_000
 """The limit of one producer's topics."""
@@ -67,13 +71,32 @@ class Telemetry:
         if (stream := self._newest.get(caller.key)) is not None:
             stream.add_topic(topic, name)
 
-    async def serve(self, caller: Caller, read: Read, write: Write) -> None:
-        """Serve a stream until its client, its credentials or this broker end."""
-        if len(self.streams) >= (limit := self._broker.settings.rocketmq.max_clients):
-            raise Overloaded(
-                f"limit of clients reached ({limit:,} per broker; setting rocketmq.max_clients);"
-                " use another broker"
-            )
+    def on_connection(self, caller: Caller) -> Caller:
+        """Return the caller of a call with the connection of its telemetry stream, if any."""
+        if (stream := self._newest.get(caller.key)) is None:
+            return caller
+        return _with_connection(caller, stream.caller.principal.connection)
+
+    async def serve(self, caller: Caller, context: Any, read: Read, write: Write) -> None:
+        """Serve a stream, which is the client's entry in the register of connections.
+
+        It lasts until its client, its credentials or this broker end. Raises TooManyConnections.
+        """
+        register, principal = self._broker.connections, caller.principal
+        namespace = Resource.named(namespace=full_namespace(caller.namespace))
+        tenant = await register.permitted_tenant(principal, namespace) if caller.namespace else ""
+        entry = register.add(ROCKETMQ, principal.address, None, is_encrypted=is_encrypted(context))
+        headers = dict(context.invocation_metadata() or ())
+        entry.describe_client(
+            headers.get("x-mq-language"), headers.get("x-mq-client-version"), caller.client_id
+        )
+        register.admit(entry, principal, tenant)
+        try:
+            await self._serve(_with_connection(caller, entry), read, write)
+        finally:
+            register.remove(entry)
+
+    async def _serve(self, caller: Caller, read: Read, write: Write) -> None:
         stream = self._newest[caller.key] = Stream(caller)
         self.streams[stream] = None
         read_all = self._broker.while_authenticated(caller.principal, self._read_all(stream, read))
@@ -107,6 +130,10 @@ class Telemetry:
                 for name in command.settings.publishing.topics:
                     stream.add_topic(stream.caller.topic(name), name)
                 await stream.outbox.put(pb.TelemetryCommand(status=OK, settings=settings))
+
+
+def _with_connection(caller: Caller, connection: Connection | None) -> Caller:
+    return replace(caller, principal=replace(caller.principal, connection=connection))
 
 
 async def _write_all(stream: Stream, write: Write) -> None:

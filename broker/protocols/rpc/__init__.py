@@ -16,6 +16,7 @@ Modules, in reading order:
 - `relay`: forwards a stream to the topic's owner if the client cannot reach the owner
 - `client_addresses`: chooses which of a broker's addresses a client is given
 - `credentials`, `renewal_service`: the credentials of calls, and their renewal
+- `connections`: groups streams into entries of the register of connections
 - `operations`: maps each gRPC method to its access rule
 - `messaging_service`: the `Messaging` service, with plain messages for any language
 - `administration`: the `Admin` service

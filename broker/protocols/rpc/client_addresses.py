@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from broker.protocols.rpc.plain_clients import is_encrypted
+from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rpc.stream_writer import Context
 from magnetar.wire.listener_name import LISTENER_HEADER
 from metadata.brokers import BrokerRegistration, broker_at

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+from broker.api.connection import TenantUse
 from broker.api.requests import Delivery, InitialPosition, Notification, Principal
 from broker.protocols.rpc.stream_codec import (
     consume_request,
@@ -36,6 +37,8 @@ class ConsumerStream:
         low_bytes = broker.settings.limits.consumer_backlog_bytes // 2
         self._writer = StreamWriter(context, self._drained, low_bytes)
         self._session: ConsumerSession | None = None
+        self._traffic = TenantUse()
+        self._counted_messages = 0
         self._early: list[Notification] = []
         """Events that are held back until the `opened` frame has been sent."""
 
@@ -62,6 +65,7 @@ class ConsumerStream:
                 lambda: self._writer.pending_bytes,
                 self._event,
             )
+            self._traffic = self._principal.traffic(session.topic)
             request_id.end()
             opened = pb.ConsumerOpened(
                 consumer_id=session.consumer_id,
@@ -158,7 +162,12 @@ class ConsumerStream:
             self._writer.put(last_message_frame(request_id, last))
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
-        self._writer.put(deliveries_frame(deliveries))
+        frame = deliveries_frame(deliveries)
+        if self._session is not None:
+            delivered = self._session.delivered_messages
+            self._traffic.count_out(delivered - self._counted_messages, len(frame))
+            self._counted_messages = delivered
+        self._writer.put(frame)
 
     def _event(self, event: Notification) -> None:
         if self._session is None:

@@ -64,6 +64,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "RestoreToken": "access.revoke",
     "ListRevokedTokens": "access.list",
     "ListRefusals": "access.list",
+    "ListConnections": "connections.list",
+    "CloseConnections": "connections.close",
     "CreateUser": "users.set",
     "GetUser": "users.list",
     "ListUsers": "users.list",

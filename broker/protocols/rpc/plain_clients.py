@@ -8,12 +8,9 @@ from typing import Any
 import grpc
 
 from broker.api.requests import Principal
+from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rpc.stream_writer import CALL_KINDS, Context
 from magnetar.runtime.tls import Tls
-
-
-def is_encrypted(context: Context) -> bool:
-    return b"ssl" in context.auth_context().get("transport_security_type", ())
 
 
 class PlainClientLog(grpc.aio.ServerInterceptor):

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 
+from broker.api.connection import TenantUse
 from broker.api.request_limits import check_producer_properties
 from broker.api.requests import Principal, Receipt
 from broker.protocols.rpc.stream_codec import (
@@ -40,6 +41,7 @@ class ProducerStream:
         self._writer = StreamWriter(context)
         self._receipts: list[Receipt] = []
         self._session: ProducerSession | None = None
+        self._traffic = TenantUse()
         self._closing = self._waits = False
         self._receipts_sent = asyncio.Event()
 
@@ -67,6 +69,7 @@ class ProducerStream:
                 access_of(opening, self._waiting),
                 schema_of(opening.schema) if opening.HasField("schema") else None,
             )
+            self._traffic = self._principal.traffic(session.topic)
             session.on_held_up = self._held_up
             session.on_pace = lambda: self._send_pace(session)
             request_id.end()
@@ -96,6 +99,7 @@ class ProducerStream:
                 if batches and not closing and session.congested:
                     await session.ready()
                 for batch in batches:
+                    self._traffic.bytes_in += len(batch)
                     session.publish(batch)
                 if closing:
                     self._closing = True
@@ -115,6 +119,7 @@ class ProducerStream:
         if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
             return False
         for batch in batches:
+            self._traffic.bytes_in += len(batch)
             session.publish(batch)
         return True
 
@@ -138,6 +143,8 @@ class ProducerStream:
         return pb.ProduceReply(waiting=True).SerializeToString() if self._waits else None
 
     def _reply(self, receipts: list[Receipt]) -> None:
+        for receipt in receipts:
+            self._traffic.messages_in += receipt.count
         first = not self._receipts
         self._receipts += receipts
         if first:

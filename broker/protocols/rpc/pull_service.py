@@ -8,11 +8,13 @@ from typing import TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from broker.api.requests import Delivery, Failed, MessagePosition, PullRequest, Settlement
+from broker.protocols.rpc.connections import StreamConnections
 from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.relay import Relay
 from broker.protocols.rpc.stream_codec import error_of, open_consumer_of, position_of, positions_of
 from broker.protocols.rpc.stream_writer import Context
 from broker.service.broker import Broker
+from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
@@ -30,7 +32,8 @@ class PullService:
     A client can ask for its call to be relayed to the topic's owner.
     """
 
-    def __init__(self, broker: Broker, relay: Relay) -> None:
+    def __init__(self, broker: Broker, relay: Relay, connections: StreamConnections) -> None:
+        self._connections = connections
         self._broker = broker
         self._relay = relay
 
@@ -70,11 +73,17 @@ class PullService:
             request.subscribe_only,
             request.lease_id,
         )
-        result = await self._broker.receive(
-            await principal_of(self._broker.access, context), opening, pull
-        )
+        caller = await principal_of(self._broker.access, context)
+        async with self._connections.stream(context, caller) as principal:
+            result = await self._broker.receive(principal, opening, pull)
+            self._connections.pulled(context)
         if context.cancelled() or request.wait_only:
             result.undelivered()
+        elif result.deliveries:
+            principal.traffic(opening.topic).count_out(
+                sum(map(_messages_in, result.deliveries)),
+                sum(len(one.entry) for one in result.deliveries),
+            )
         return pb.ReceiveReply(
             deliveries=() if request.wait_only else map(_delivery, result.deliveries),
             consumer_name=opening.consumer_name,
@@ -132,6 +141,11 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
         },
         request.lease_id,
     )
+
+
+def _messages_in(delivery: Delivery) -> int:
+    count = parse_header(parse_prefix(delivery.entry)[1]).count
+    return count - int.from_bytes(delivery.skip, "little").bit_count()
 
 
 def _delivery(delivery: Delivery) -> pb.Delivery:

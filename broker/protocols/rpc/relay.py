@@ -14,6 +14,7 @@ from typing import Any
 import grpc
 
 from broker.access.control import AccessControl
+from broker.api.connection import TenantUse
 from broker.api.requests import SYSTEM, Login, Principal
 from broker.protocols.rpc.credentials import Metadata, forwarding_metadata, principal_of
 from broker.protocols.rpc.peer_channels import OpenChannel
@@ -49,11 +50,13 @@ class Relay:
         frames: AsyncIterator[bytes],
         principal: Principal,
         context: Context,
+        traffic: TenantUse,
     ) -> None:
         """Relay frames between a client and a topic's owner until either side ends the stream.
 
         `first` is the client's first frame, and `frames` yields the rest. Raises ConnectionFailed
-        if the owner is unreachable or the connection is lost.
+        if the owner is unreachable or the connection is lost. `traffic` counts only bytes, because
+        the frames are not parsed.
         """
         login = principal.login or Login(principal)
         async with self._channel(owner) as channel:
@@ -61,9 +64,9 @@ class Relay:
                 metadata=forwarding_metadata(self._access, principal.current)
             )
             await call.write(first)
-            requests = asyncio.ensure_future(_forward_requests(call, frames, login))
+            requests = asyncio.ensure_future(_forward_requests(call, frames, login, traffic))
             try:
-                await self._relay_replies(channel, call, login, context)
+                await self._relay_replies(channel, call, login, context, traffic)
             finally:
                 requests.cancel()
                 await asyncio.gather(requests, return_exceptions=True)
@@ -78,10 +81,17 @@ class Relay:
         async with self._channel(owner) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
             call = begin(request, metadata=forwarding_metadata(self._access, principal.current))
-            await self._relay_replies(channel, call, principal.login or Login(principal), context)
+            await self._relay_replies(
+                channel, call, principal.login or Login(principal), context, TenantUse()
+            )
 
     async def _relay_replies(
-        self, channel: grpc.aio.Channel, call: Any, login: Login, context: Context
+        self,
+        channel: grpc.aio.Channel,
+        call: Any,
+        login: Login,
+        context: Context,
+        traffic: TenantUse,
     ) -> None:
         """Forward the replies of the topic's owner to the client.
 
@@ -95,7 +105,7 @@ class Relay:
             if refused := await renew_at(channel, request, self._access, login.principal):
                 raise ConnectionFailed(refused[stream_id])
 
-        replies = asyncio.ensure_future(_forward_replies(call, login, context))
+        replies = asyncio.ensure_future(_forward_replies(call, login, context, traffic))
         try:
             stream_id = dict(tuple(await call.initial_metadata() or ())).get(STREAM_ID_HEADER, "")
             if stream_id:
@@ -190,14 +200,18 @@ async def renew_at(
     return dict(reply.refused)
 
 
-async def _forward_requests(call: Any, frames: AsyncIterator[bytes], login: Login) -> None:
+async def _forward_requests(
+    call: Any, frames: AsyncIterator[bytes], login: Login, traffic: TenantUse
+) -> None:
     async for frame in frames:
         if not login.ended:
+            traffic.bytes_in += len(frame)
             await call.write(frame)
     await call.done_writing()
 
 
-async def _forward_replies(call: Any, login: Login, context: Context) -> None:
+async def _forward_replies(call: Any, login: Login, context: Context, traffic: TenantUse) -> None:
     while (frame := await call.read()) is not grpc.aio.EOF:
         if not login.ended:
+            traffic.bytes_out += len(frame)
             await context.write(frame)

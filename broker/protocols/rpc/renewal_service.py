@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM, CredentialsEnded, Login, NotPermitted, Principal
+from broker.protocols.rpc.connections import StreamConnections
 from broker.protocols.rpc.credentials import presented, principal_of
 from broker.protocols.rpc.operations import OPERATIONS
 from broker.protocols.rpc.peer_channels import OpenChannel
@@ -38,7 +39,10 @@ class RenewalService:
     therefore starts with the id of the stream's broker, so that the renewal can be forwarded there.
     """
 
-    def __init__(self, broker: Broker, open_channel: OpenChannel) -> None:
+    def __init__(
+        self, broker: Broker, open_channel: OpenChannel, connections: StreamConnections
+    ) -> None:
+        self._connections = connections
         self._broker = broker
         self._open_channel = open_channel
         self._logins: dict[str, Login] = {}
@@ -46,7 +50,15 @@ class RenewalService:
     @asynccontextmanager
     async def login(self, context: Context) -> AsyncIterator[Principal]:
         """Authenticate a stream, and let its client renew the credentials while it is open."""
-        principal = await principal_of(self._broker.access, context)
+        caller = await principal_of(self._broker.access, context)
+        async with (
+            self._connections.stream(context, caller) as registered,
+            self._renewable(context, registered) as principal,
+        ):
+            yield principal
+
+    @asynccontextmanager
+    async def _renewable(self, context: Context, principal: Principal) -> AsyncIterator[Principal]:
         if not principal.role or principal.is_broker:
             yield principal
             return

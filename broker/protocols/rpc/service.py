@@ -13,8 +13,10 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
+from broker.access.rules import CONSUME, PRODUCE, REPLICATE, Resource
 from broker.api.requests import NotServing, Principal
 from broker.protocols.rpc.client_addresses import ClientAddresses
+from broker.protocols.rpc.connections import StreamConnections
 from broker.protocols.rpc.consumer_stream import ConsumerStream
 from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.multiplex_call import MultiplexCall, SubstreamContext, as_stream
@@ -64,16 +66,26 @@ class _StreamKind:
     """Holds what differs between the Produce, Consume and Replicate streams."""
 
     method: str
+    operation: str
     endpoint: str
     request: Callable[[bytes], Any]
     stream: Callable[[Broker, Principal, Context], Any]
     reply: Callable[..., Any]
 
 
-_PRODUCE = _StreamKind("Produce", "producer", produce_request, ProducerStream, pb.ProduceReply)
-_CONSUME = _StreamKind("Consume", "consumer", consume_request, ConsumerStream, pb.ConsumeReply)
+_PRODUCE = _StreamKind(
+    "Produce", PRODUCE, "producer", produce_request, ProducerStream, pb.ProduceReply
+)
+_CONSUME = _StreamKind(
+    "Consume", CONSUME, "consumer", consume_request, ConsumerStream, pb.ConsumeReply
+)
 _REPLICATE = _StreamKind(
-    "Replicate", "replication link", replicate_request, ReplicationStream, pb.ReplicateReply
+    "Replicate",
+    REPLICATE,
+    "replication link",
+    replicate_request,
+    ReplicationStream,
+    pb.ReplicateReply,
 )
 
 
@@ -90,8 +102,9 @@ class BrokerService:
         self._broker = broker
         self._cluster_id = cluster_id
         self.relay = Relay(relays, broker.access, open_channel)
-        self._pulls = PullService(broker, self.relay)
-        self._renewals = RenewalService(broker, open_channel)
+        self._connections = StreamConnections(broker)
+        self._pulls = PullService(broker, self.relay, self._connections)
+        self._renewals = RenewalService(broker, open_channel, self._connections)
         self._redrives = RedriveService(broker, self.relay, self._renewals)
         self._multiplex_calls: set[MultiplexCall] = set()
         self.streams = 0
@@ -188,7 +201,8 @@ class BrokerService:
         call = MultiplexCall(handlers, context, self._broker.clock, self._broker.random)
         self._multiplex_calls.add(call)
         try:
-            await call.run(frames)
+            with self._connections.call(context):
+                await call.run(frames)
         finally:
             self._multiplex_calls.remove(call)
 
@@ -215,10 +229,16 @@ class BrokerService:
                     owner = await self._broker.owner_address(principal, opening.topic)
                     opening.relay = False
                 if owner is not None:
-                    first = request.SerializeToString()
+                    first, topic = request.SerializeToString(), Resource.named(topic=opening.topic)
+                    if kind is not _REPLICATE:
+                        self._broker.connections.use(principal, kind.operation, topic)
+                    traffic = principal.traffic(opening.topic)
                     await self._broker.while_authenticated(
                         principal,
-                        self.relay.run(owner, kind.method, first, frames, principal, context),
+                        self.relay.run(
+                            owner, kind.method, first, frames, principal, context, traffic
+                        ),
+                        topic.tenant,
                     )
                 else:
                     if isinstance(context, SubstreamContext):

@@ -29,6 +29,7 @@ Modules, in reading order:
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
 - `access`: revokes tokens, and lists refused requests
+- `connections`: lists and closes the connections of clients
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages
 - `places`: converts message ids and seek positions

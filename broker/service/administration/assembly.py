@@ -22,6 +22,7 @@ from broker.schemas.confluent.subjects import SubjectContext
 from broker.service.administration.access import AccessAdministration
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.connections import ConnectionAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -137,6 +138,7 @@ def administration_of(
         PermissionAdministration(store),
         AclAdministration(store, broker.parts.site.level),
         AccessAdministration(broker, store, peer),
+        ConnectionAdministration(broker, peer),
         PolicyView(store, defaults=defaults),
         ClusterMembers(store),
         ClusterAdministration(store),

@@ -20,6 +20,7 @@ from broker.schemas.confluent.subjects import SubjectContext
 from broker.schemas.registry import SchemaRegistry
 from broker.service.administration.access import AccessAdministration
 from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.connections import ConnectionAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -63,6 +64,7 @@ class AdministrationApi:
     permissions: PermissionAdministration
     acls: AclAdministration
     access: AccessAdministration
+    connections: ConnectionAdministration
     policies: PolicyView
     members: ClusterMembers
     clusters: ClusterAdministration

@@ -13,6 +13,7 @@ Modules:
 - `acls`, `acl_values`: ACLs and their filters.
 - `access`: revokes tokens, and lists the requests that brokers refused.
 - `users`: the users that are stored in the cluster.
+- `connections`, `connection_values`: the connections of clients.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
 - `messages`: looks up, searches and traces messages.

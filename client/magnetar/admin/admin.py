@@ -7,6 +7,7 @@ from magnetar.admin.acls import Acls
 from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.clusters import Clusters
 from magnetar.admin.codec import read
+from magnetar.admin.connections import Connections
 from magnetar.admin.exchanges import Exchanges
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.ledgers import Ledgers
@@ -43,6 +44,7 @@ class Admin:
         acls: The ACLs of namespaces.
         access: Revoked tokens and refused clients.
         users: Stored users.
+        connections: The connections of clients, in all protocols.
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
         subscriptions: Subscriptions and their backlogs.
@@ -65,6 +67,7 @@ class Admin:
         self.acls = Acls(transport)
         self.access = Access(transport)
         self.users = Users(transport)
+        self.connections = Connections(transport)
         self.policies = Policies(transport)
         self.topics = Topics(transport)
         self.subscriptions = Subscriptions(transport)

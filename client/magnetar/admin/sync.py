@@ -12,6 +12,7 @@ from magnetar.admin.acls import Acls as AsyncAcls
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
 from magnetar.admin.clusters import Clusters as AsyncClusters
+from magnetar.admin.connections import Connections as AsyncConnections
 from magnetar.admin.exchanges import Exchanges as AsyncExchanges
 from magnetar.admin.ledgers import Ledgers as AsyncLedgers
 from magnetar.admin.messages import Messages as AsyncMessages
@@ -107,6 +108,14 @@ class Permissions(_Blocking[AsyncPermissions]):
     grant = _blocking(AsyncPermissions.grant)
     revoke = _blocking(AsyncPermissions.revoke)
     list = _blocking(AsyncPermissions.list)
+
+
+class Connections(_Blocking[AsyncConnections]):
+    """The blocking version of `magnetar.admin.connections.Connections`."""
+
+    list = _blocking(AsyncConnections.list)
+    close = _blocking(AsyncConnections.close)
+    close_user = _blocking(AsyncConnections.close_user)
 
 
 class Acls(_Blocking[AsyncAcls]):
@@ -269,6 +278,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.namespaces = Namespaces(admin.namespaces, run)
         self.permissions = Permissions(admin.permissions, run)
         self.acls = Acls(admin.acls, run)
+        self.connections = Connections(admin.connections, run)
         self.access = Access(admin.access, run)
         self.users = Users(admin.users, run)
         self.policies = Policies(admin.policies, run)

@@ -51,6 +51,7 @@ READS = frozenset(
         "CountScheduled",
         "ListRevokedTokens",
         "ListRefusals",
+        "ListConnections",
         "GetBrokerLoad",
         "ListClusters",
         "GetSchema",

@@ -1595,6 +1595,252 @@ class RefusalsReply(_message.Message):
 Global___RefusalsReply: _TypeAlias = RefusalsReply  # noqa: Y015
 
 @_typing.final
+class ListConnectionsRequest(_message.Message):
+    """An empty filter matches all connections."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    USED_TOPIC_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    """Also hides what the connections do in other tenants."""
+    user: _builtins.str
+    protocol: _builtins.str
+    used_topic: _builtins.str
+    limit: _builtins.int
+    """1 to 1,000."""
+    after: _builtins.str
+    """The `next_after` of the previous page."""
+    forwarded: _builtins.bool
+    """Set by brokers, to get only the receiving broker's connections."""
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        user: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        used_topic: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        after: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "forwarded", b"forwarded", "limit", b"limit", "protocol", b"protocol", "tenant", b"tenant", "used_topic", b"used_topic", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListConnectionsRequest: _TypeAlias = ListConnectionsRequest  # noqa: Y015
+
+@_typing.final
+class ConnectionInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    TENANTS_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    TLS_FIELD_NUMBER: _builtins.int
+    CLIENT_NAME_FIELD_NUMBER: _builtins.int
+    CLIENT_VERSION_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    CONNECTED_SINCE_MS_FIELD_NUMBER: _builtins.int
+    PUBLISHES_TO_FIELD_NUMBER: _builtins.int
+    CONSUMES_FROM_FIELD_NUMBER: _builtins.int
+    MESSAGES_IN_FIELD_NUMBER: _builtins.int
+    BYTES_IN_FIELD_NUMBER: _builtins.int
+    MESSAGES_OUT_FIELD_NUMBER: _builtins.int
+    BYTES_OUT_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    broker_id: _builtins.str
+    protocol: _builtins.str
+    user: _builtins.str
+    address: _builtins.str
+    tls: _builtins.bool
+    client_name: _builtins.str
+    client_version: _builtins.str
+    client_id: _builtins.str
+    connected_since_ms: _builtins.int
+    messages_in: _builtins.int
+    bytes_in: _builtins.int
+    messages_out: _builtins.int
+    bytes_out: _builtins.int
+    @_builtins.property
+    def tenants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def publishes_to(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def consumes_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        broker_id: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        user: _builtins.str = ...,
+        tenants: _abc.Iterable[_builtins.str] | None = ...,
+        address: _builtins.str = ...,
+        tls: _builtins.bool = ...,
+        client_name: _builtins.str = ...,
+        client_version: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+        connected_since_ms: _builtins.int = ...,
+        publishes_to: _abc.Iterable[_builtins.str] | None = ...,
+        consumes_from: _abc.Iterable[_builtins.str] | None = ...,
+        messages_in: _builtins.int = ...,
+        bytes_in: _builtins.int = ...,
+        messages_out: _builtins.int = ...,
+        bytes_out: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_out", b"messages_out", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionInfo: _TypeAlias = ConnectionInfo  # noqa: Y015
+
+@_typing.final
+class ConnectionsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class UnansweredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    NEXT_AFTER_FIELD_NUMBER: _builtins.int
+    UNANSWERED_FIELD_NUMBER: _builtins.int
+    next_after: _builtins.str
+    """Empty on the last page."""
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def connections(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConnectionInfo]: ...
+    @_builtins.property
+    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Why a broker is missing from the result, by its id."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
+        next_after: _builtins.str = ...,
+        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "error", b"error", "next_after", b"next_after", "unanswered", b"unanswered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionsReply: _TypeAlias = ConnectionsReply  # noqa: Y015
+
+@_typing.final
+class CloseConnectionsRequest(_message.Message):
+    """Exactly one of connection_id and user must be set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    CONNECTION_ID_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    """If set, what the connections do in other tenants continues."""
+    connection_id: _builtins.str
+    user: _builtins.str
+    forwarded: _builtins.bool
+    """Set by brokers, to close only the receiving broker's connections."""
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        connection_id: _builtins.str = ...,
+        user: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection_id", b"connection_id", "forwarded", b"forwarded", "tenant", b"tenant", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CloseConnectionsRequest: _TypeAlias = CloseConnectionsRequest  # noqa: Y015
+
+@_typing.final
+class ClosedConnectionsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class UnansweredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    CLOSED_FIELD_NUMBER: _builtins.int
+    UNANSWERED_FIELD_NUMBER: _builtins.int
+    closed: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        closed: _builtins.int = ...,
+        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "error", b"error", "unanswered", b"unanswered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClosedConnectionsReply: _TypeAlias = ClosedConnectionsReply  # noqa: Y015
+
+@_typing.final
 class GrantPermissionRequest(_message.Message):
     """Exactly one of tenant, namespace and topic must be set."""
 

@@ -159,6 +159,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
                 _registered_method=True)
+        self.ListConnections = channel.unary_unary(
+                '/magnetar.v1.Admin/ListConnections',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListConnectionsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ConnectionsReply.FromString,
+                _registered_method=True)
+        self.CloseConnections = channel.unary_unary(
+                '/magnetar.v1.Admin/CloseConnections',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.FromString,
+                _registered_method=True)
         self.CreateAcls = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateAcls',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateAclsRequest.SerializeToString,
@@ -779,6 +789,18 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListRefusals(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListConnections(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CloseConnections(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1518,6 +1540,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListRefusals,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.SerializeToString,
+            ),
+            'ListConnections': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListConnections,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListConnectionsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ConnectionsReply.SerializeToString,
+            ),
+            'CloseConnections': grpc.unary_unary_rpc_method_handler(
+                    servicer.CloseConnections,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.SerializeToString,
             ),
             'CreateAcls': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateAcls,
@@ -2660,6 +2692,60 @@ class Admin:
             '/magnetar.v1.Admin/ListRefusals',
             magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListConnections(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListConnections',
+            magnetar_dot_wire_dot_admin__pb2.ListConnectionsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ConnectionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CloseConnections(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CloseConnections',
+            magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -65,6 +65,8 @@ class AdminStub:
     RestoreToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]
     ListRevokedTokens: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]
     ListRefusals: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]
+    ListConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]
+    CloseConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]
     CreateAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]
     ListAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     DeleteAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
@@ -244,6 +246,8 @@ class AdminAsyncStub(AdminStub):
     RestoreToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListRevokedTokens: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]  # type: ignore[assignment]
     ListRefusals: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]  # type: ignore[assignment]
+    ListConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]  # type: ignore[assignment]
+    CloseConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]  # type: ignore[assignment]
     CreateAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     DeleteAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
@@ -570,6 +574,20 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListRefusalsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.RefusalsReply, _abc.Awaitable[_admin_pb2.RefusalsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListConnections(
+        self,
+        request: _admin_pb2.ListConnectionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ConnectionsReply, _abc.Awaitable[_admin_pb2.ConnectionsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CloseConnections(
+        self,
+        request: _admin_pb2.CloseConnectionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ClosedConnectionsReply, _abc.Awaitable[_admin_pb2.ClosedConnectionsReply]]: ...
 
     @_abc_1.abstractmethod
     def CreateAcls(

@@ -47,6 +47,7 @@ ALLOWED = {
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
+        connections.list connections.close
         topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
         users.list users.set""",
 }

@@ -39,6 +39,7 @@ PARTS: Final[dict[str, Part]] = {
     "role": Part(str, "Name of a role"),
     "user": Part(str, "Name of a stored user, without its tenant"),
     "accessKey": Part(str, "An access key of a stored user"),
+    "connection": Part(str, "Id of a connection, from the list of connections"),
     "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
     "subscription": Part(str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),

@@ -9,6 +9,7 @@ from broker.protocols.http.rest import (
     acls,
     backlogs,
     clusters,
+    connections,
     dead_letters,
     exchanges,
     fixed_policies,
@@ -41,6 +42,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Search, trace and doctor": inspection.ROUTES,
     "Permissions": (*permissions.ROUTES, *acls.ROUTES, *access.ROUTES),
     "Users": users.ROUTES,
+    "Connections": connections.ROUTES,
     "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
 }

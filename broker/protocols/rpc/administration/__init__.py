@@ -4,6 +4,7 @@
 - `tenant_calls`, `topic_calls`, `permission_calls`, `acl_calls`, `access_calls`, `cluster_calls`,
   `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
   `broker.service.administration`
+- `connection_calls`: the handlers for the connections of clients
 - `user_calls`: the handlers for stored users
 - `balance_calls`: the calls between brokers that move topics
 - `operation_calls`: the calls between brokers that change all partitions of a topic

@@ -18,6 +18,7 @@ from broker.protocols.rpc.administration.access_calls import AccessCalls
 from broker.protocols.rpc.administration.acl_calls import AclCalls
 from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
+from broker.protocols.rpc.administration.connection_calls import ConnectionCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
 from broker.protocols.rpc.administration.group_calls import GroupCalls
 from broker.protocols.rpc.administration.half_message_calls import HalfMessageCalls
@@ -49,6 +50,7 @@ CALL_GROUPS = (
     AclCalls,
     BalanceCalls,
     AccessCalls,
+    ConnectionCalls,
     ClusterCalls,
     OperationCalls,
     InspectionCalls,

@@ -7,6 +7,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `arguments`: shared options and the confirmation prompt.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
 - `permissions`, `acls`, `access`: access control.
+- `connections`: the connections of clients.
 - `users`: stored users. `user_files` reads the files that it imports.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
 - `exchanges`, `queues`: exchanges, bindings and queues.

@@ -9,6 +9,7 @@ from magnetar.cli.admin import (
     acls,
     cluster,
     clusters,
+    connections,
     exchanges,
     ledgers,
     messages,
@@ -31,6 +32,7 @@ app.add_typer(permissions.app, name="permissions")
 app.add_typer(acls.app, name="acls")
 app.add_typer(access.app, name="access")
 app.add_typer(users.app, name="users")
+app.add_typer(connections.app, name="connections")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")

@@ -272,11 +272,12 @@ async def test_connections_are_limited_and_idle_ones_are_closed(made):
         made.broker("b1", kafka=limits, **KAFKA) as node,
         connected(node.kafka_address) as first,
     ):
-        await first.call(cluster.ApiVersionsRequest())
+        await first.metadata("t")
         async with connected(node.kafka_address) as second:
-            for one in (second, first):
-                with pytest.raises(ConnectionError):
-                    await one.frame()
+            with pytest.raises(ConnectionError):
+                await second.metadata("t")
+            with pytest.raises(ConnectionError):
+                await first.frame()
 
 
 async def test_nothing_is_stored_while_a_broker_of_an_older_release_runs(node, raw, monkeypatch):

@@ -109,6 +109,7 @@ async def test_the_limits_of_connections_and_streams():
     limits = PulsarLimits(max_connections=1, max_streams=1, max_requests=1)
     async with broker(pulsar=limits) as (node, _), connected(node.pulsar_address) as client:
         async with connected(node.pulsar_address, log_in=False) as second:
+            assert await refusal(second.log_in()) is Code.TOO_MANY_REQUESTS
             await second.until_closed()
         await client.subscribe(TOPIC)
 

@@ -1,0 +1,41 @@
+"""The gRPC handlers for the connections of clients."""
+
+from __future__ import annotations
+
+from broker.service.administration.connections import ConnectionFilter
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill
+from magnetar.errors import InvalidArgument
+from magnetar.wire import admin_pb2 as pb
+
+
+class ConnectionCalls:
+    """The requests have no field `topic`, because it would be authorized instead of `tenant`."""
+
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._connections = administration.connections
+
+    async def ListConnections(
+        self, request: pb.ListConnectionsRequest, reply: pb.ConnectionsReply
+    ) -> None:
+        wanted = ConnectionFilter(
+            request.tenant, request.user, request.protocol, request.used_topic
+        )
+        found = await self._connections.list(
+            wanted, request.limit, request.after, only_here=request.forwarded
+        )
+        fill(reply, found)
+
+    async def CloseConnections(
+        self, request: pb.CloseConnectionsRequest, reply: pb.ClosedConnectionsReply
+    ) -> None:
+        tenant, only_here = request.tenant, request.forwarded
+        if not request.connection_id:
+            fill(
+                reply, await self._connections.close_user(tenant, request.user, only_here=only_here)
+            )
+        elif request.user:
+            raise InvalidArgument("give either the id of a connection or a user, not both")
+        else:
+            await self._connections.close(tenant, request.connection_id, only_here=only_here)
+            reply.closed = 1

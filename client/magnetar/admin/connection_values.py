@@ -1,0 +1,80 @@
+"""The results of `client.admin.connections`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionInfo:
+    """A client's connection to one broker.
+
+    The three `client_` fields are whatever the client says, cut to 200 characters. Escape them
+    before you print them.
+
+    Attributes:
+        id: The connection's id, which is unique in the cluster and starts with `broker_id`.
+        broker_id: The broker that the client is connected to.
+        protocol: `grpc` (the SDK), `pulsar`, `kafka`, `amqp`, `mqtt` or `rocketmq`.
+        user: The client's role. Empty without authentication.
+        tenants: The tenants against whose `max_connections` the connection counts.
+        address: The client's host and port, as the broker sees them.
+        tls: Whether the connection is encrypted.
+        client_name: The name of the client library.
+        client_version: The version of the client library.
+        client_id: The client id of Kafka, MQTT or RocketMQ, or AMQP's `connection_name`.
+        connected_since_ms: When the client connected, in milliseconds since the epoch.
+        publishes_to: The topics that it has published to, up to the last 20.
+        consumes_from: The topics that it has consumed from, up to the last 20.
+        messages_in: The messages that it has published.
+        bytes_in: Their size, which includes the headers of batches.
+        messages_out: The messages that were delivered to it.
+        bytes_out: Their size, which includes the headers of batches.
+    """
+
+    id: str
+    broker_id: str
+    protocol: str
+    user: str
+    tenants: tuple[str, ...]
+    address: str
+    tls: bool
+    client_name: str
+    client_version: str
+    client_id: str
+    connected_since_ms: int
+    publishes_to: tuple[str, ...]
+    consumes_from: tuple[str, ...]
+    messages_in: int
+    bytes_in: int
+    messages_out: int
+    bytes_out: int
+
+
+@dataclass(frozen=True, slots=True)
+class ConnectionList:
+    """One page of connections, in the order of their ids.
+
+    Attributes:
+        connections: The connections.
+        next_after: The argument `after` for the next page. Empty on the last page.
+        unanswered: For each broker whose connections are missing, its id and the reason.
+    """
+
+    connections: tuple[ConnectionInfo, ...]
+    next_after: str
+    unanswered: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class ClosedConnections:
+    """The result of closing a user's connections.
+
+    Attributes:
+        closed: The number of connections that were closed.
+        unanswered: For each broker where the user may still be connected, its id and the reason.
+    """
+
+    closed: int
+    unanswered: Mapping[str, str]

@@ -1,0 +1,92 @@
+"""`magnetar admin connections`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import typer
+
+from magnetar.cli.admin.arguments import administration
+from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.options import DEFAULT_URL, ServiceUrl
+from magnetar.cli.printing import counted, dump, line, size, table, when
+from magnetar.errors import ConnectionFailed, InvalidArgument
+from magnetar.escapes import escaped
+
+app = typer.Typer(
+    help="List and close the connections of clients.", no_args_is_help=True, rich_markup_mode=None
+)
+Tenant = Annotated[str, typer.Option(help="Only this tenant's use. Required unless a superuser.")]
+User = Annotated[str, typer.Option(help="Role, or TENANT/NAME of a tenant's user.")]
+
+
+@app.command("list")
+@with_json_switch
+def list_connections(
+    tenant: Tenant = "",
+    user: User = "",
+    protocol: Annotated[
+        str, typer.Option(help="Only grpc, pulsar, kafka, amqp, mqtt or rocketmq.")
+    ] = "",
+    topic: Annotated[str, typer.Option(help="Only connections that have used this topic.")] = "",
+    limit: Annotated[int, typer.Option(help="Maximum number of connections, up to 1,000.")] = 100,
+    after: Annotated[str, typer.Option(help="Continue after this connection id.")] = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the connections at all brokers.
+
+    --json adds their topics, tenants and TLS.
+    """
+    with administration(url) as admin:
+        found = admin.connections.list(
+            tenant=tenant, user=user, protocol=protocol, topic=topic, limit=limit, after=after
+        )
+    if output.structured:
+        dump(output, found)
+        return
+    rows = [
+        {
+            "id": one.id,
+            "protocol": one.protocol,
+            "user": one.user,
+            "address": one.address,
+            "client": f"{one.client_name} {one.client_version}".strip(),
+            "client_id": one.client_id,
+            "since": when(one.connected_since_ms),
+            "in": f"{one.messages_in:,} ({size(one.bytes_in)})",
+            "out": f"{one.messages_out:,} ({size(one.bytes_out)})",
+        }
+        for one in found.connections
+    ]
+    table(rows, "no connections")
+    if found.next_after:
+        typer.echo(escaped(f"there are more; continue with --after {found.next_after}"), err=True)
+    if found.unanswered:
+        typer.echo(escaped(f"the list is incomplete: {_reasons(found.unanswered)}"), err=True)
+
+
+@app.command()
+def close(
+    connection_id: Annotated[str, typer.Argument(metavar="[ID]", help="Id from `list`.")] = "",
+    user: User = "",
+    tenant: Tenant = "",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Close one connection, or all connections of a user."""
+    if bool(connection_id) == bool(user):
+        raise InvalidArgument("give either the id of a connection or --user")
+    with administration(url) as admin:
+        if connection_id:
+            admin.connections.close(connection_id, tenant=tenant)
+            line(f"closed connection {connection_id}")
+            return
+        result = admin.connections.close_user(user, tenant=tenant)
+    line(f"closed {counted(result.closed, 'connection')}")
+    if result.unanswered:
+        raise ConnectionFailed(f"the user may have more connections: {_reasons(result.unanswered)}")
+
+
+def _reasons(unanswered: Mapping[str, str]) -> str:
+    return "; ".join(f"broker {name}: {reason}" for name, reason in sorted(unanswered.items()))
