@@ -146,8 +146,9 @@ class GatewayLimits:
         256 * MIB,
         KIB,
         64 * GIB,
-        "Maximum bytes per broker that wait to be stored, of which one tenant may use half and"
-        " one topic an eighth. The same limit applies to the HTTP bodies that are being read.",
+        "Maximum bytes per broker that wait to be stored, of which one tenant may use seven"
+        " eighths and one topic an eighth. The same limit applies to the HTTP bodies that are"
+        " being read.",
     )
     max_producers: int = setting(
         1_024, 1, 100_000, "Maximum number of open producers: one per topic and producer name."
@@ -337,8 +338,8 @@ class ExchangeLimits:
         256 * MIB,
         MIB,
         65_536 * MIB,
-        "Size of a broker's routed messages that are not stored yet. One tenant may use half and"
-        " one queue an eighth, and then their publishers wait.",
+        "Size of a broker's routed messages that are not stored yet. One tenant may use seven"
+        " eighths and one queue an eighth, and then their publishers wait.",
     )
     timeout_s: float = setting(
         60.0, 0.1, 3_600, "How long a request other than a publish waits for a queue's owner."
@@ -685,7 +686,7 @@ class BrokerLimits:
         MIB,
         64 * GIB,
         "Maximum bytes of messages being copied to other topics, such as dead-letter topics. One"
-        " tenant may use half, and one target topic an eighth.",
+        " tenant may use seven eighths, and one target topic an eighth.",
     )
 
     in_flight_entries: int = setting(
@@ -843,7 +844,7 @@ class BrokerLimits:
         MIB,
         TIB,
         "Maximum bytes of messages in all non-persistent topics. Above it, the oldest messages"
-        " are dropped, starting with the least active topic.",
+        " are dropped, starting with the least active topic of the tenant that uses the most.",
         at_least="memory_topic_bytes",
         section="Non-persistent topics",
     )

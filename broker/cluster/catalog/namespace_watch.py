@@ -87,7 +87,7 @@ class NamespaceWatch:
     ) -> None:
         self._catalog = catalog
         self._internal = internal
-        self._tenant = tenant
+        self.tenant = tenant
         self._namespace = namespace
         self._clock = clock
         self._limits = limits
@@ -115,7 +115,7 @@ class NamespaceWatch:
         if len(self._names) + len(new_names) > self._limits.watched_names:
             raise ConnectionFailed(
                 "too many topics are watched by name in namespace"
-                f" {self._tenant}/{self._namespace}: the limit is {self._limits.watched_names:,}"
+                f" {self.tenant}/{self._namespace}: the limit is {self._limits.watched_names:,}"
                 " (setting watched_names); watch by a pattern, or ask another broker"
             )
         if watcher.pattern:
@@ -127,7 +127,7 @@ class NamespaceWatch:
             self._list_again = True
             if self._cancel_generation is None:
                 self._cancel_generation = self._catalog.watch_namespace(
-                    self._tenant, self._namespace, self._generation_changed
+                    self.tenant, self._namespace, self._generation_changed
                 )
         for name in new_names:
             cancel = self._catalog.watch_topic(
@@ -143,7 +143,7 @@ class NamespaceWatch:
         self._stale.set()
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(
-                self._follow(), name=f"topics of {self._tenant}/{self._namespace}"
+                self._follow(), name=f"topics of {self.tenant}/{self._namespace}"
             )
 
     def remove(self, watcher: TopicWatcher) -> None:
@@ -207,7 +207,7 @@ class NamespaceWatch:
             except MetadataError as error:
                 _log.info(
                     "the topics of %s/%s cannot be read now: %s",
-                    self._tenant,
+                    self.tenant,
                     self._namespace,
                     error,
                 )
@@ -225,7 +225,7 @@ class NamespaceWatch:
         try:
             await self._read_names(sorted(names))
             if listing:
-                await self._match(await self._internal.users_topics(self._tenant, self._namespace))
+                await self._match(await self._internal.users_topics(self.tenant, self._namespace))
         except BaseException:
             self._stale_names |= names
             self._list_again = self._list_again or listing

@@ -9,6 +9,7 @@ from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
 from broker.cluster.catalog.namespace_watch import NamespaceWatch, TopicWatcher
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.settings import BrokerLimits
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -34,6 +35,7 @@ class TopicWatches:
         self._namespaces: dict[tuple[str, str], NamespaceWatch] = {}
         self._stopped = False
         self.watchers = 0
+        self._shares = ByteBudget(limits.topic_watchers)
 
     async def open(
         self,
@@ -57,10 +59,11 @@ class TopicWatches:
         await self._resolver.resolve(TopicName(True, tenant, local, "any"))
         if self._stopped:
             raise NotServing("this broker is leaving the cluster; try another broker")
-        if self.watchers >= self._limits.topic_watchers:
+        if self.watchers >= self._limits.topic_watchers or not self._shares.has_room(tenant, (), 1):
             raise NotServing(
                 "too many clients watch topics on this broker: the limit is"
-                f" {self._limits.topic_watchers:,} (setting topic_watchers); try another broker"
+                f" {self._limits.topic_watchers:,} (setting topic_watchers), of which each tenant"
+                " gets a share; try another broker"
             )
         watch = self._namespaces.get((tenant, local))
         if watch is None:
@@ -71,10 +74,12 @@ class TopicWatches:
         watch.add(watcher)
         self._namespaces[tenant, local] = watch
         self.watchers += 1
+        self._shares.take(tenant, (), 1)
         return watcher
 
     def close(self, watcher: TopicWatcher) -> None:
         self.watchers -= 1
+        self._shares.release(watcher.watch.tenant, (), 1)
         watcher.watch.remove(watcher)
         if not watcher.watch.watchers:
             self._namespaces = {

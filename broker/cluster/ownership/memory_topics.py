@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 
 from broker.api.internal_topics import is_temporary_at
@@ -131,7 +132,9 @@ class MemoryTopics:
                 " automatically"
             )
         now_ms = self._clock.wall_ms()
-        keeper = MemoryKeeper(self.budget, self._counters, self._limits.memory_topic_bytes)
+        keeper = MemoryKeeper(
+            name.tenant, self.budget, self._counters, self._limits.memory_topic_bytes
+        )
         keeper.namespace_created_ms, keeper.keeps_unacknowledged = created_ms, is_queue
         memory = MemoryLog(
             name.full,
@@ -141,7 +144,7 @@ class MemoryTopics:
             self._clock,
             log_policy(policies),
             keeper.segment_began,
-            self.budget.added,
+            partial(self.budget.added, keeper),
         )
         log = TopicLog(memory, self._cache, self._clock)
         topic = self._make(name.full, log, policies)

@@ -374,11 +374,11 @@ class ExchangeRequests:
 
         While the topology may be outdated, wait (Q1).
         """
-        while True:
+        queues = self._queues_of(await self.router.topology(namespace), message)
+        if not self.router.has_room(namespace, queues):
+            await self.router.until_room(namespace, queues, message.size_bytes)
             queues = self._queues_of(await self.router.topology(namespace), message)
-            if self.router.has_room(namespace, queues):
-                return self._counted(queues)
-            await self.router.until_room(namespace, queues)
+        return self._counted(queues)
 
     def _queues_of(self, topology: Topology, message: Message) -> list[Queue]:
         if topology.exchange(message.exchange).internal:

@@ -82,7 +82,11 @@ class Consuming:
         if not request.auto_renew:
             lease_ms = self._invisible_ms(request.invisible_duration, 1)
         elif caller.client_id:
-            count, lease_ms = min(count, self._renewals.room_for(caller)), self._renewals.lease_ms
+            group = caller.group(request.message_queue.topic, request.group)
+            count, lease_ms = (
+                min(count, self._renewals.room_for(caller, group)),
+                self._renewals.lease_ms,
+            )
         else:
             raise Refusal(Code.CLIENT_ID_REQUIRED, "a push consumer must send x-mq-client-id")
         if (wait_ms := ms_of(request.long_polling_timeout)) < 0:

@@ -12,8 +12,10 @@ from broker.access.rules import CONSUME
 from broker.protocols.rocketmq.caller import Caller, Group
 from broker.service.gateway.gateway import Gateway
 from broker.service.gateway.values import MAX_MESSAGES, Overloaded
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, SubscriptionNotFound
+from magnetar.topic import TopicName
 
 CLIENT_SHARE: Final = 10
 RENEWALS_PER_LEASE: Final = 3
@@ -34,6 +36,8 @@ class _Leases:
 class _Client:
     caller: Caller
     seen_s: float
+    tenant: str
+    """The tenant of its first topic, against whose share its leases count."""
     groups: dict[Group, _Leases] = field(default_factory=dict)
     count: int = 0
 
@@ -49,20 +53,24 @@ class Renewals:
         self._tasks: set[asyncio.Task[None]] = set()
         self.lease_ms = round(self._limits.lease_s * 1000)
         self.count = 0
+        self._shares = ByteBudget(self._limits.max_leases)
 
     def seen(self, caller: Caller) -> None:
         """Record that a client is alive, and renew with its latest credentials from now on."""
         if (client := self._clients.get(caller.key)) is not None:
             client.caller, client.seen_s = caller, self._clock.monotonic_s()
 
-    def room_for(self, caller: Caller) -> int:
+    def room_for(self, caller: Caller, group: Group) -> int:
         """Return how many more messages the client may get. Raises Overloaded if none."""
         limit, client = self._limits.max_leases, self._clients.get(caller.key)
         room = min(limit - self.count, limit // CLIENT_SHARE - (client.count if client else 0))
-        if room <= 0:
+        tenant = client.tenant if client else TopicName.parse(group.topic).tenant
+        room = min(room, max(self._shares.room_for(tenant), 1))
+        if room <= 0 or not self._shares.has_room(tenant, (), 1):
             raise Overloaded(
-                f"too many messages are unacknowledged ({limit:,} per broker, and a tenth of that"
-                " per client; setting rocketmq.max_leases); acknowledge some first"
+                f"too many messages are unacknowledged ({limit:,} per broker, a share of that per"
+                " tenant, and a tenth per client; setting rocketmq.max_leases); acknowledge some"
+                " first"
             )
         return room
 
@@ -70,7 +78,9 @@ class Renewals:
         """Start renewing the leases of the messages in one response."""
         now_s = self._clock.monotonic_s()
         if (client := self._clients.get(caller.key)) is None:
-            client = self._clients[caller.key] = _Client(caller, now_s)
+            client = self._clients[caller.key] = _Client(
+                caller, now_s, TopicName.parse(group.topic).tenant
+            )
             task = asyncio.create_task(self._run(client), name="leases of a push consumer")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -119,6 +129,7 @@ class Renewals:
     def _count(self, client: _Client, change: int) -> None:
         client.count += change
         self.count += change
+        self._shares.take(client.tenant, (), change)
 
     async def _give_back(self, caller: Caller, group: Group, ack_ids: Sequence[str]) -> None:
         self.forget(caller, group, ack_ids)
@@ -140,7 +151,7 @@ class Renewals:
                     async with asyncio.timeout(period_s):
                         await all_done(self._renew(client, group) for group in [*client.groups])
         finally:
-            self.count -= client.count
+            self._count(client, -client.count)
             del self._clients[client.caller.key]
 
     async def _renew(self, client: _Client, group: Group) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -35,6 +35,7 @@ from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import NotOwner
 from magnetar.runtime.clock import Clock
 from tenants.acls import AclAdministration
@@ -110,6 +111,7 @@ class Administration:
         self._api = api
         self._limits = broker.settings.limits.administration
         self._calls = 0
+        self._shares = ByteBudget(self._limits.calls)
 
     @asynccontextmanager
     async def request(
@@ -143,9 +145,20 @@ class Administration:
             async with asyncio.timeout(timeout_s):
                 target = await resource() if callable(resource) else resource
                 await self._broker.permit(principal, operation, target)
-                entry = await audit() if callable(audit) else audit
-                with acting_as(principal), audited(principal, *entry) if entry else nullcontext():
-                    yield self._api
+                with self._within_share(principal.tenant or target.tenant):
+                    entry = await audit() if callable(audit) else audit
+                    logged = audited(principal, *entry) if entry else nullcontext()
+                    with acting_as(principal), logged:
+                        yield self._api
+
+    def _within_share(self, tenant: str) -> AbstractContextManager[None]:
+        if not self._shares.has_room(tenant, (), 1):
+            raise NotOwner(
+                f"limit of administration calls reached for {Resource(tenant)} (its share of"
+                f" {self._limits.calls:,} per broker; setting administration.calls); try another"
+                " broker"
+            )
+        return self._shares.holding(tenant, 1)
 
     @contextmanager
     def _counted(self) -> Iterator[None]:

@@ -58,6 +58,7 @@ class Gateway:
         self.producers = Producers(new_client, broker.clock, self.limits)
         self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
         self._requests: set[GatewayRequest] = set()
+        self._request_shares = ByteBudget(self.limits.max_requests)
         self._request_ended = Waiters()
         self._stopping = False
         self._reading = ByteBudget(self.limits.pending_bytes)
@@ -87,7 +88,9 @@ class Gateway:
                 self._requests.add(request)
                 try:
                     await self.broker.permit(principal, operation, request.resource)
-                    yield request
+                    self._check_share(name.tenant)
+                    with self._request_shares.holding(name.tenant, 1):
+                        yield request
                 finally:
                     self._requests.remove(request)
                     self._request_ended.wake()
@@ -112,11 +115,16 @@ class Gateway:
                 f" {self.limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
                 " retry later, or use another broker"
             )
-        self._reading.take(tenant, (), size_bytes)
-        try:
+        with self._reading.holding(tenant, size_bytes):
             yield
-        finally:
-            self._reading.release(tenant, (), size_bytes)
+
+    def _check_share(self, tenant: str) -> None:
+        if not self._request_shares.has_room(tenant, (), 1):
+            raise Overloaded(
+                f"limit of requests reached for tenant {tenant} (its share of"
+                f" {self.limits.max_requests:,} per broker; setting gateway.max_requests); retry"
+                " later, or use another broker"
+            )
 
     def _check_accepting(self) -> None:
         if self._stopping or not self.broker.serving:

@@ -47,6 +47,7 @@ GENERATED_NAME: Final = "~" * 32
 class _Slot:
     """The producer for one topic and producer name."""
 
+    tenant: str
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     producer: AnyProducer | None = None
     max_message_bytes: int = 0
@@ -71,6 +72,7 @@ class Producers:
         self._limits = limits
         self._client: Client | None = None
         self._slots: dict[tuple[str, str], _Slot] = {}
+        self._slot_shares = ByteBudget(limits.max_producers)
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
         self.pending = ByteBudget(limits.pending_bytes)
@@ -248,7 +250,7 @@ class Producers:
     @contextmanager
     def _slot(self, topic: TopicName, producer_name: str) -> Iterator[_Slot]:
         key = topic.full, producer_name
-        slot = self._slots.pop(key, None) or self._new_slot()
+        slot = self._slots.pop(key, None) or self._new_slot(topic.tenant)
         self._slots[key] = slot  # the least recently used comes first
         slot.requests += 1
         if self._sweeping is None or self._sweeping.done():
@@ -259,16 +261,27 @@ class Producers:
             slot.requests -= 1
             slot.last_used_s = self._clock.monotonic_s()
 
-    def _new_slot(self) -> _Slot:
-        if len(self._slots) >= self._limits.max_producers:
-            idle = next((key for key, slot in self._slots.items() if slot.is_idle), None)
-            if idle is None:
+    def _new_slot(self, tenant: str) -> _Slot:
+        """Return a new slot. A tenant at its share can only replace an idle one of its own."""
+        has_share = self._slot_shares.has_room(tenant, (), 1)
+        if not has_share or len(self._slots) >= self._limits.max_producers:
+            for key, slot in self._slots.items():
+                if slot.is_idle and (has_share or slot.tenant == tenant):
+                    self._remove_slot(key)
+                    break
+            else:
+                share = "" if has_share else f"tenant {tenant}'s share of "
                 raise Overloaded(
-                    f"limit of producers reached ({self._limits.max_producers:,} per broker;"
+                    f"limit of producers reached ({share}{self._limits.max_producers:,} per broker;"
                     " setting gateway.max_producers); retry later, or use another broker"
                 )
-            self._close_producer(self._slots.pop(idle))
-        return _Slot()
+        self._slot_shares.take(tenant, (), 1)
+        return _Slot(tenant)
+
+    def _remove_slot(self, key: tuple[str, str]) -> None:
+        slot = self._slots.pop(key)
+        self._slot_shares.release(slot.tenant, (), 1)
+        self._close_producer(slot)
 
     async def _producer(
         self, slot: _Slot, topic: TopicName, policies: TopicPolicies, request: PublishRequest
@@ -307,7 +320,7 @@ class Producers:
             used_before_s = self._clock.monotonic_s() - idle_s
             for key, slot in list(self._slots.items()):
                 if slot.last_used_s <= used_before_s and slot.is_idle:
-                    self._close_producer(self._slots.pop(key))
+                    self._remove_slot(key)
 
 
 async def _close(producer: AnyProducer) -> None:

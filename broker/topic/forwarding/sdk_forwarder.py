@@ -16,6 +16,7 @@ from random import Random
 from broker.api.requests import SYSTEM, Principal, RedriveProgress, RedriveRequest
 from broker.settings import ForwarderLimits
 from broker.topic.forwarding.port import ForwardProducer
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.authentication import Authentication
 from magnetar.client import Client
 from magnetar.enums import InitialPosition
@@ -54,7 +55,7 @@ class SdkForwarder:
         self._limits = limits or ForwarderLimits()
         self._client: Client | None = None
         self._idle: OrderedDict[Name, tuple[AnyProducer, float]] = OrderedDict()
-        self._busy = 0
+        self._busy = ByteBudget(self._limits.max_producers)
         self._waiters: list[asyncio.Future[None]] = []
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
@@ -63,7 +64,7 @@ class SdkForwarder:
     @property
     def open_producers(self) -> int:
         """Number of open producers, both busy and idle."""
-        return self._busy + len(self._idle)
+        return self._busy.taken_bytes + len(self._idle)
 
     async def partitions(self, topic: str) -> int:
         return await self._shared_client().partitions_of(topic)
@@ -107,13 +108,16 @@ class SdkForwarder:
 
     async def open(self, topic: str, producer_name: str, *, fresh: bool) -> ForwardProducer:
         """Open or reuse a producer. Raises AlreadyClosed if the broker is stopping."""
+        tenant = TopicName.parse(topic).tenant
+        while not self._busy.has_room(tenant, (), 1) and not self._closed:
+            await self._until_released()
         pooled = self._idle.pop((topic, producer_name), None)
         if pooled is not None:
             if not fresh and not pooled[0].closed:
-                self._busy += 1
+                self._busy.take(tenant, (), 1)
                 return SdkForwardProducer(self, (topic, producer_name), pooled[0])
             self.drop(pooled[0])
-        await self._acquire_slot()
+        await self._acquire_slot(tenant)
         try:
             producer = await self._shared_client().create_producer(
                 await self._log_of(topic),
@@ -121,7 +125,7 @@ class SdkForwarder:
                 send_timeout_millis=round(self._limits.send_timeout_s * 1000),
             )
         except BaseException:
-            self.release_slot()
+            self.release_slot(topic)
             raise
         return SdkForwardProducer(self, (topic, producer_name), producer)
 
@@ -166,24 +170,27 @@ class SdkForwarder:
             authentication=self._authentication(principal),
         )
 
-    async def _acquire_slot(self) -> None:
+    async def _acquire_slot(self, tenant: str) -> None:
         while self.open_producers >= self._limits.max_producers and not self._closed:
             if self._idle:
                 self._close_oldest()
-                continue
-            waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.append(waiter)
-            await waiter
-        self._busy += 1
+            else:
+                await self._until_released()
+        self._busy.take(tenant, (), 1)
 
-    def release_slot(self) -> None:
-        """Record that a producer is no longer in use."""
-        self._busy -= 1
+    async def _until_released(self) -> None:
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        await waiter
+
+    def release_slot(self, topic: str) -> None:
+        """Record that a producer of this topic is no longer in use."""
+        self._busy.release(TopicName.parse(topic).tenant, (), 1)
         self._wake()
 
     def return_to_pool(self, name: Name, producer: AnyProducer) -> None:
         """Return a producer to the pool."""
-        self.release_slot()
+        self.release_slot(name[0])
         if self._closed or producer.closed or name in self._idle:
             self.drop(producer)
             return
@@ -252,5 +259,5 @@ class SdkForwardProducer:
         self._forwarder.return_to_pool(self._name, self._producer)
 
     def discard(self) -> None:
-        self._forwarder.release_slot()
+        self._forwarder.release_slot(self._name[0])
         self._forwarder.drop(self._producer)

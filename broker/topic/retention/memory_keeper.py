@@ -1,9 +1,9 @@
 """Keeps non-persistent topics within their memory limits by dropping the oldest messages.
 
-There is a limit per topic and a limit per broker. At the broker's limit, the least recently active
-topic loses messages first. A topic counts as active when it starts a new in-memory segment. If a
-dropped message was still unacknowledged, the loss is logged, and counted per subscription, topic
-and broker.
+There is a limit per topic and a limit per broker. At the broker's limit, the tenant that uses the
+most loses messages, first in its least recently active topic. A topic counts as active when it
+starts a new in-memory segment. If a dropped message was still unacknowledged, the loss is logged,
+and counted per subscription, topic and broker.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Protocol
 from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.subscriptions.subscription import Subscription
 
 _log = logging.getLogger(__name__)
@@ -38,36 +39,61 @@ class MemoryBudget:
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
-        self._keepers: OrderedDict[MemoryKeeper, None] = OrderedDict()
+        self._used_by_tenant: dict[str, int] = {}
+        self._queues = ByteBudget(limit_bytes)
+        """The memory of the topics that refuse messages instead of dropping unacknowledged ones."""
+        self._keepers: dict[str, OrderedDict[MemoryKeeper, None]] = {}
         self._enforcing = False
 
-    def added(self, size_bytes: int) -> None:
-        """Account for a change in memory use, which may be negative."""
+    def added(self, keeper: MemoryKeeper, size_bytes: int) -> None:
+        """Account for a change in a topic's memory use, which may be negative."""
         self.used_bytes += size_bytes
+        if used_bytes := self._used_by_tenant.pop(keeper.tenant, 0) + size_bytes:
+            self._used_by_tenant[keeper.tenant] = used_bytes
+        if keeper.keeps_unacknowledged:
+            self._queues.take(keeper.tenant, (), size_bytes)
         if self.used_bytes > self.limit_bytes and not self._enforcing:
             self._enforcing = True
             asyncio.get_running_loop().call_soon(self._enforce)
 
     def used_now(self, keeper: MemoryKeeper) -> None:
         """Mark a keeper's topic as the most recently active, so that it loses messages last."""
-        self._keepers[keeper] = None
-        self._keepers.move_to_end(keeper)
+        keepers = self._keepers.setdefault(keeper.tenant, OrderedDict())
+        keepers[keeper] = None
+        keepers.move_to_end(keeper)
 
     def forget(self, keeper: MemoryKeeper) -> None:
-        self._keepers.pop(keeper, None)
+        if (keepers := self._keepers.get(keeper.tenant)) is not None:
+            keepers.pop(keeper, None)
+            if not keepers:
+                del self._keepers[keeper.tenant]
+
+    def make_room_in_queues(self, tenant: str) -> bool:
+        """Return whether a tenant's queues are within their share. Drop acknowledged messages."""
+        if not self._queues.has_room(tenant):
+            for keeper in self._keepers.get(tenant, ()):
+                while keeper.keeps_unacknowledged and keeper.drop_oldest():
+                    if self._queues.has_room(tenant):
+                        return True
+            return False
+        return True
 
     def _enforce(self) -> None:
         self._enforcing = False
         while self.used_bytes > self.limit_bytes and self._keepers:
-            keeper = next(iter(self._keepers))
+            tenant = max(self._keepers, key=lambda one: self._used_by_tenant.get(one, 0))
+            keeper = next(iter(self._keepers[tenant]))
             if not keeper.drop_oldest():
-                del self._keepers[keeper]  # added again when it begins its next segment
+                self.forget(keeper)  # added again when it begins its next segment
 
 
 class MemoryKeeper:
     """Limits the memory of one topic."""
 
-    def __init__(self, budget: MemoryBudget, counters: TopicCounters, limit_bytes: int) -> None:
+    def __init__(
+        self, tenant: str, budget: MemoryBudget, counters: TopicCounters, limit_bytes: int
+    ) -> None:
+        self.tenant = tenant
         self._budget = budget
         self._counters = counters
         self._limit_bytes = limit_bytes
@@ -126,9 +152,11 @@ class MemoryKeeper:
     def make_room(self, size_bytes: int) -> bool:
         """Drop the oldest segments until a batch fits. Return whether it does."""
         while (memory := self._memory) is not None and (
-            (memory.held_bytes and memory.held_bytes + size_bytes > self._limit_bytes)
-            or self._budget.used_bytes > self._budget.limit_bytes
+            memory.held_bytes and memory.held_bytes + size_bytes > self._limit_bytes
         ):
+            if not self.drop_oldest():
+                return False
+        while self.keeps_unacknowledged and not self._budget.make_room_in_queues(self.tenant):
             if not self.drop_oldest():
                 return False
         return True

@@ -19,7 +19,6 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
 from broker.topic.on_done import OnDone
 from broker.topic.rates.byte_budget import ByteBudget
-from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
 
 _log = logging.getLogger(__name__)
@@ -37,7 +36,6 @@ class Router:
         self.counters = RoutingCounters()
         self._pending = ByteBudget(context.limits.pending_bytes)
         """Counts the messages that wait for their queues, once per message."""
-        self._has_room = Waiters()
 
     def close(self) -> None:
         """End all links. Later requests fail with AlreadyClosed."""
@@ -95,10 +93,13 @@ class Router:
         tenant, names = _accounts(namespace, queues)
         return not queues or self._pending.has_room(tenant, names)
 
-    async def until_room(self, namespace: str, queues: Sequence[Queue]) -> None:
-        """Wait until `has_room` is true."""
-        while not self.has_room(namespace, queues):
-            await self._has_room.wait()
+    async def until_room(self, namespace: str, queues: Sequence[Queue], size_bytes: int) -> None:
+        """Wait, in the order of arrival, until each of the queues has had room for a message."""
+        tenant, names = _accounts(namespace, queues)
+        for name in names:
+            if not self._pending.has_room(tenant, [name]):
+                async with self._pending.claim(tenant, name, size_bytes):
+                    pass  # `publish` counts the message
 
     def publish(
         self,
@@ -120,7 +121,6 @@ class Router:
             nonlocal missing, failure
             if failure is None and not isinstance(error, QueueDeleted):
                 failure = error
-            self._has_room.wake()
             self._pending.release_topic(tenant, name, size_bytes)
             if not (missing := missing - 1):
                 self._pending.release(tenant, (), size_bytes)

@@ -218,7 +218,7 @@ async def test_the_throttled_topics_of_a_tenant_hold_up_no_other_tenant():
         await asyncio.gather(
             *(two.far.publish(bytes(9_000), topic=one) for one in names), return_exceptions=True
         )
-        assert 0 < two.far.node.gateway.producers.pending.taken_bytes <= 40_000
+        assert 0 < two.far.node.gateway.producers.pending.taken_bytes <= 70_000
 
         await two.far.publish(bytes(9_000), topic="bank/b/payments")
         await two.admin.policies.set({"publish_rate_bytes": None}, namespace="public/default")

@@ -1,6 +1,9 @@
 """The division of pending bytes between tenants and topics."""
 
 import asyncio
+from unittest.mock import patch
+
+import pytest
 
 from broker.topic.rates.byte_budget import ByteBudget
 
@@ -17,13 +20,62 @@ def fill(budget: ByteBudget, tenant: str, topic: str) -> int:
     return budget.of_topic(tenant, topic)
 
 
-def test_a_topic_gets_an_eighth_and_a_tenant_half() -> None:
+def test_a_topic_gets_an_eighth_and_a_lone_tenant_seven() -> None:
     budget = ByteBudget(8_000)
 
     assert fill(budget, "shop", "first") == 1_000
-    assert all(fill(budget, "shop", str(number)) for number in range(20))
-    assert 3_900 < budget.taken_bytes <= 4_000
-    assert fill(budget, "bank", "first") >= 500
+    assert all(fill(budget, "shop", str(number)) for number in range(30))
+    assert 6_900 < budget.taken_bytes <= 7_000
+    assert fill(budget, "bank", "first") >= 125
+
+
+def test_a_newcomer_gets_an_equal_share_as_the_first_tenant_releases_its_own() -> None:
+    budget, held = ByteBudget(900), {"shop": 0, "bank": 0}
+
+    def take_all(tenant: str) -> None:
+        while budget.has_room(tenant, (), 1):
+            budget.take(tenant, (), 1)
+            held[tenant] += 1
+
+    take_all("shop")
+    for _ in range(900):
+        budget.release("shop", (), 1)
+        held["shop"] -= 1
+        take_all("shop")
+        take_all("bank")
+
+    assert abs(held["shop"] - held["bank"]) <= 2 and held["bank"] >= 298
+
+
+@pytest.mark.parametrize("has_one_topic", [True, False])
+async def test_ten_times_the_waiters_cost_ten_times_as_much(has_one_topic: bool) -> None:
+    async def checks_for(waiters: int) -> int:
+        budget = ByteBudget(80)
+
+        async def claim(topic: str) -> None:
+            async with budget.claim("shop", topic, 100):
+                await asyncio.sleep(0)
+
+        with patch.object(budget, "has_room", wraps=budget.has_room) as has_room:
+            await asyncio.gather(*(claim("a" if has_one_topic else str(x)) for x in range(waiters)))
+        return has_room.call_count
+
+    assert await checks_for(500) <= 10.5 * await checks_for(50)
+
+
+async def test_a_claim_is_granted_when_another_tenant_makes_room() -> None:
+    budget = ByteBudget(80)
+    budget.take("bank", ["a"], 70)
+    budget.take("shop", ["blocked"], 10)
+    claim = budget.claim("shop", "free", 1)
+    task = asyncio.ensure_future(claim.__aenter__())
+    await turns()
+    assert not task.done()
+
+    budget.release("bank", ["a"], 70)
+    await turns()
+
+    assert task.done()
 
 
 def test_only_one_request_per_tenant_exceeds_the_limit() -> None:
