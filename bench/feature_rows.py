@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from bench.amqp_rows import queue_backlog, temporary_queues
+from bench.blocked_neighbour import blocked_neighbour
 from bench.blocking import blocking
 from bench.children import collect_figures
 from bench.compaction_killed import compaction_killed
@@ -323,6 +324,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "global-order": global_order,
     "slow-consumers": slow_consumers,
     "noisy-neighbour": noisy_neighbour,
+    "blocked-neighbour": blocked_neighbour,
     "many-clients": many_clients,
     "many-topics": many_topics,
     "kafka-idle": idle_consumer,

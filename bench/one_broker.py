@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK
@@ -18,12 +19,13 @@ from metadata.store import MetadataStore, child_names
 
 @contextmanager
 def one_broker(
-    outer: ProcessCluster, protocol: str
+    outer: ProcessCluster, protocol: str, *more: str
 ) -> Iterator[tuple[ProcessCluster, Address, int]]:
     """Start a cluster with one broker. Yield it, the protocol's address and the broker's pid."""
+    ports: dict[str, Any] = dict.fromkeys((protocol, *more), True)
     with (
         tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder,
-        ProcessCluster(Path(folder), brokers=1, **{protocol: True}) as cluster,
+        ProcessCluster(Path(folder), brokers=1, **ports) as cluster,
     ):
         (name,) = cluster.broker_names
         port = getattr(cluster, f"{protocol}_ports")[name]

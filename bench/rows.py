@@ -184,6 +184,10 @@ ROWS: Final = (
         Kind.FEATURE, (Target("p99_ratio", maximum=1.2),), runs=1,
     ),
     Row(
+        "blocked-neighbour", "publish p99 beside a tenant with 50 blocked publishers, worst port",
+        Kind.FEATURE, (Target("p99_ratio", maximum=2),), runs=1,
+    ),
+    Row(
         "many-clients", "1,000 producers and 1,000 consumers of one broker, over 1,000 topics",
         Kind.FEATURE, (), runs=1,
     ),
