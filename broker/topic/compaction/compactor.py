@@ -15,6 +15,7 @@ from broker.topic.compaction.ages import EXPIRY_STEPS, Ages, expiry_ms
 from broker.topic.compaction.rewrite import Expiry, Rewrite
 from broker.topic.compaction.survivors import TombstoneRules
 from broker.topic.log.topic_log import TopicLog
+from ledger.position import BEFORE_FIRST
 from magnetar.admin.topic_values import CompactionStats
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import Clock
@@ -79,6 +80,7 @@ class Compactor:
         "_lock",
         "_retry_s",
         "_task",
+        "_waits_for_lag",
     )
 
     def __init__(self, host: CompactorHost, context: CompactionContext) -> None:
@@ -93,6 +95,8 @@ class Compactor:
         """Why the last attempt failed. Empty if it succeeded, and None if there was none."""
         self._retry_s = 0.0
         self._ages: Ages | None = None
+        self._waits_for_lag = False
+        """Whether the requested messages are still younger than `compaction_min_lag_ms`."""
 
     @property
     def ages(self) -> Ages:
@@ -140,7 +144,7 @@ class Compactor:
         state = self._host.log.managed.record.compaction
         if self._error:
             status = "ERROR"
-        elif state.target:
+        elif state.target and not self._waits_for_lag:
             status = "RUNNING"
         else:
             status = "NOT_RUN" if state.run is None and self._error is None else "SUCCESS"
@@ -158,8 +162,9 @@ class Compactor:
     async def request(self) -> None:
         """Durably note that all messages so far are to be compacted, and start the work.
 
-        Messages younger than `compaction_min_lag_ms` are left out. Raises NotSupported, NotOwner
-        or LedgerFenced.
+        Messages younger than `compaction_min_lag_ms` are left out. If that leaves none for the
+        first compaction, the oldest entry stays requested, so that retention keeps the values.
+        Raises NotSupported, NotOwner or LedgerFenced.
         """
         host, log = self._host, self._host.log
         host.refuse_if_closing()
@@ -170,7 +175,10 @@ class Compactor:
                 f"cannot compact {host.name} during an upgrade; try again ten minutes after all"
                 " brokers were upgraded"
             )
-        await self._request(await self._compactable_end())
+        end = await self._compactable_end()
+        if log.compacted_run is None and end < log.stable_ordinal:
+            end = min(max(end, await log.ordinal_after(BEFORE_FIRST) + 1), log.stable_ordinal)
+        await self._request(end)
 
     async def _compactable_end(self) -> int:
         log, lag_ms = self._host.log, self._host.policies.compaction_min_lag_ms
@@ -188,7 +196,7 @@ class Compactor:
                 else replace(now, target=max(now.target, end))
             )
         )
-        self._error, self._retry_s = "", 0.0
+        self._error, self._retry_s, self._waits_for_lag = "", 0.0, False
         self.resume()
 
     def resume(self, expiry: Expiry | None = None) -> None:
@@ -278,6 +286,10 @@ class Compactor:
                 await rewrite.expire(expiry)
                 self._error = "" if host.log.compacted_run else None
             while target := host.log.managed.record.compaction.target:
+                has_lag = host.policies.compaction_min_lag_ms > 0
+                self._waits_for_lag = has_lag and await self._compactable_end() < target
+                if self._waits_for_lag:
+                    break
                 async with context.memory:
                     rules = TombstoneRules(
                         context.clock.wall_ms(),

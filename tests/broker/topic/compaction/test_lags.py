@@ -147,6 +147,23 @@ async def test_young_messages_are_spared_and_replace_nothing(cluster, wait):
     assert shown(await read_all(cluster)) == "a=4"
 
 
+async def test_a_request_keeps_the_values_that_are_still_too_young(cluster, wait):
+    await cluster.create(0, "s")
+    await set_policies(cluster, compaction_min_lag_ms=MINUTE_MS, max_ledger_entries=1)
+    await publish(cluster, "a=1 a=2", "b=1", "c=1")
+
+    await compact(cluster)
+    await cluster.client.admin.subscriptions.clear_backlog(TOPIC, "s")
+    await cluster.topics.unload(TOPIC)
+    assert shown(await read_all(cluster)) == "a=1 a=2 b=1 c=1"
+    await settle(cluster)
+    assert shown(await read_all(cluster)) == "a=1 a=2 b=1 c=1"
+
+    wait(1)
+    await settle(cluster)
+    assert shown(await read_all(cluster)) == "a=2 b=1 c=1"
+
+
 async def test_young_messages_do_not_count_towards_the_threshold(cluster, wait):
     await create(cluster, compaction_min_lag_ms=MINUTE_MS, compaction_threshold_bytes=2_000)
     await publish(cluster, "a=1 a=2")
