@@ -39,7 +39,7 @@ class TenantLimits:
         dispatch_rate_bytes: The same in bytes.
         max_storage_bytes: The size of all its topics, counting one copy of each message.
         max_topics: The number of its topics and queues, counting each partition.
-        max_connections: The number of its connections.
+        max_connections: The number of its connections at each broker.
         max_users: The number of its stored users.
     """
 
