@@ -1,4 +1,4 @@
-"""A stored user at each site, whose group may read the topics that ACLs name."""
+"""Each site has a stored user with ACLs. Operators close connections and limit the tenant."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from magnetar.errors import Unauthorized
 from tests.broker.protocols.kafka.raw import connected
 from tests.lifecycle.model import Account
 from tests.lifecycle.sites import Site, client_options
-from tests.lifecycle.steps.registry import step, topics
+from tests.lifecycle.steps.registry import sites, step, topics
 from tests.lifecycle.verdict import ACCESS, eventually, require
-from tests.lifecycle.world import NAMESPACE, TOPICS, World, full
+from tests.lifecycle.world import NAMESPACE, PRODUCER, TOPICS, World, full
 
 TENANT, USER, GROUP = "public", "auditor", "auditors"
 
@@ -73,6 +73,22 @@ async def deny(world: World, role: str) -> None:
     await world.admin.acls.create(NAMESPACE, [denial])
     await world.until_cut_off([worker for worker in world.workers if worker.subscription == role])
     await world.admin.acls.delete(NAMESPACE, AclFilter(denial.principal))
+
+
+@step(2, lambda world: sorted({PRODUCER, *(one.subscription for one in world.workers)}))
+async def close_connections(world: World, role: str) -> None:
+    """Close a role's connections. Its clients come back, and no message counts as failed."""
+    await world.until_connected(world.workers)
+    await world.admin.connections.close_user(role)
+
+
+@step(1.5, sites)
+async def limit_tenant(world: World, site: Site) -> None:
+    """Set or remove rates that the other steps can reach."""
+    rate = world.random.choice((0, 50, 200))
+    world.note(f"{rate} messages per second")
+    limits = dict.fromkeys(("publish_rate_messages", "dispatch_rate_messages"), rate)
+    await site.admin.tenants.set_limits(TENANT, limits)
 
 
 async def check_access(world: World) -> None:
