@@ -15,7 +15,7 @@ from random import Random, SystemRandom
 from typing import Final
 
 from magnetar.abridge import quoted
-from magnetar.admin.values import AccessKey, UserInfo
+from magnetar.admin.values import AccessKey, ExportedUser, UserInfo
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -33,7 +33,7 @@ from metadata.store import MetadataStore, child_names
 from metadata.tenants import TenantRepository
 from metadata.users import AccessKeyRecord, Password, UserRecord, UserRepository, Verifier
 from tenants.administration import change_in_order, tenant_not_found
-from tenants.imported_hashes import matcher_of
+from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
 from tenants.roles import TENANT_PREFIX, check_roles
@@ -142,21 +142,35 @@ class UserAdministration:
         password: str,
         groups: Iterable[str] = (),
         imported_hash: str = "",
+        *,
+        overwrite: bool = False,
     ) -> UserRecord:
-        """Create a user with either a password or the hash of another system.
+        """Create a user with either a password or a hash, of an export or of another system.
 
-        Raises ResourceExists, InvalidArgument at `max_users`, or NotSupported during an upgrade.
+        With `overwrite`, an existing user gets the password and the groups. Raises ResourceExists,
+        InvalidArgument at `max_users`, or NotSupported during an upgrade.
         """
-        record = UserRecord(tenant, user_name(name), _checked_groups(groups))
+        name, checked = user_name(name), _checked_groups(groups)
         if not imported_hash:
             check_password(password)
-            hashed = await self._derive(password)
+            passwords: tuple[Password, ...] = (await self._derive(password),)
         elif password:
             raise InvalidArgument("both a password and a password hash were given; give only one")
         else:
-            matcher_of(imported_hash)
-            hashed = Password(imported_hash=imported_hash)
-        return await self._create(replace(record, passwords=(hashed,)))
+            passwords = passwords_of(imported_hash)
+
+        async def change(record: UserRecord) -> UserRecord:
+            return replace(record, groups=checked, passwords=passwords)
+
+        if overwrite:
+            with suppress(ResourceNotFound):
+                return await self._change(tenant, name, change)
+        return await self._create(UserRecord(tenant, name, checked, passwords))
+
+    async def export(self, tenant: str, name: str) -> ExportedUser:
+        """Return what `create` needs to make the same user, except for its access keys."""
+        record = await self.get(tenant, name)
+        return ExportedUser(record.name, record.groups, exported_hash(record.passwords))
 
     async def get(self, tenant: str, name: str) -> UserRecord:
         return (await self._existing(tenant, user_name(name)))[0]

@@ -105,6 +105,7 @@ RULES: Final[Mapping[str, Need]] = {
     "users.list": Need.TENANT,
     "users.set": Need.TENANT,
     "users.reencrypt": Need.CLUSTER,
+    "users.export": Need.CLUSTER,
     "policies.get": Need.TENANT,
     "policies.set": Need.TENANT,
     SET_RATES: Need.CLUSTER,

@@ -75,6 +75,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "DeleteUser": "users.set",
     "CreateAccessKey": "users.set",
     "DeleteAccessKey": "users.set",
+    "ExportUsers": "users.export",
     "ReencryptAccessKeys": "users.reencrypt",
     "SetPolicies": "policies.set",
     "GetPolicies": "policies.get",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from shlex import quote
 
 from broker.peers.directory import PeerDirectory
 from broker.peers.sharing import Sharing
@@ -44,8 +43,8 @@ class AccessComparison:
             if missing:
                 found.append(
                     f"{target} lacks {len(missing):,} of the users that {tenant} has in {source},"
-                    f" such as {quoted(min(missing))}; copy them with `magnetar admin users export"
-                    f" --tenant {quote(tenant)}` and `import`"
+                    f" such as {quoted(min(missing))}; copy them with `magnetar admin users"
+                    " export` and `import`"
                 )
         return found
 

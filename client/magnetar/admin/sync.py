@@ -140,6 +140,7 @@ class Users(_Blocking[AsyncUsers]):
 
     create = _blocking(AsyncUsers.create)
     create_from_hash = _blocking(AsyncUsers.create_from_hash)
+    export = _blocking(AsyncUsers.export)
     get = _blocking(AsyncUsers.get)
     list = _blocking(AsyncUsers.list)
     set_password = _blocking(AsyncUsers.set_password)

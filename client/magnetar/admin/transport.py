@@ -79,6 +79,7 @@ REPEATABLE = READS | {
     "SetUserPassword",
     "EndPasswordRotation",
     "SetUserGroups",
+    "ExportUsers",
     "ReencryptAccessKeys",
     "RenameCluster",
     "UpdateCluster",

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from magnetar.admin.codec import read
 from magnetar.admin.transport import Transport, invoke
-from magnetar.admin.values import AccessKey, UserInfo
+from magnetar.admin.values import AccessKey, ExportedUser, UserInfo
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
@@ -49,18 +49,26 @@ class Users:
         return await self._call("CreateUser", request)
 
     async def create_from_hash(
-        self, name: str, password_hash: str, *, tenant: str, groups: Sequence[str] = ()
+        self,
+        name: str,
+        password_hash: str,
+        *,
+        tenant: str,
+        groups: Sequence[str] = (),
+        overwrite: bool = False,
     ) -> UserInfo:
-        """Create a user with the password hash of another system.
+        """Create a user with a password hash from `export`, or from another system.
 
-        The user can log in with SCRAM only after its password is next set.
+        With another system's hash, the user can log in with SCRAM only after its password is next
+        set.
 
         Args:
             name: The user's name, without its tenant.
-            password_hash: A hash from a users file or from Mosquitto's password file, or
+            password_hash: A hash from `export`, a users file or Mosquitto's password file, or
                 `$rabbitmq$` followed by a `password_hash` from RabbitMQ's definitions.
             tenant: The user's tenant, or `""` for a user of the cluster.
             groups: Up to 16 roles whose permissions the user also has.
+            overwrite: Whether an existing user gets this hash and these groups.
 
         Returns:
             The user.
@@ -72,9 +80,35 @@ class Users:
             NotSupported: A broker of an older release is still in the cluster.
         """
         request = pb.CreateUserRequest(
-            tenant=tenant, name=name, password_hash=password_hash, groups=_checked(groups)
+            tenant=tenant,
+            name=name,
+            password_hash=password_hash,
+            groups=_checked(groups),
+            overwrite=overwrite,
         )
         return await self._call("CreateUser", request)
+
+    async def export(self, *, tenant: str) -> tuple[ExportedUser, ...]:
+        """Return users with their password hashes, for `create_from_hash` in another cluster.
+
+        Only superusers may export. Access keys are left out.
+
+        Args:
+            tenant: A tenant, or `""` for the users of the cluster.
+
+        Returns:
+            The users, sorted by name.
+
+        Raises:
+            ResourceNotFound: The tenant does not exist.
+        """
+        users, after = [], ""
+        while True:
+            request = pb.ListUsersRequest(tenant=tenant, after=after)
+            reply = await invoke(self._transport, "ExportUsers", request, pb.ExportedUsersReply)
+            users += [read(ExportedUser, one) for one in reply.users]
+            if not (after := reply.after):
+                return tuple(users)
 
     async def get(self, name: str, *, tenant: str) -> UserInfo:
         """Describe a user.

@@ -232,6 +232,15 @@ class RevokedToken:
 
 
 @dataclass(frozen=True, slots=True)
+class ExportedUser:
+    """A user with the hash of its passwords, which must be kept secret."""
+
+    name: str
+    groups: tuple[str, ...] = ()
+    password_hash: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
 class UserInfo:
     """A stored user.
 

@@ -214,6 +214,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
                 _registered_method=True)
+        self.ExportUsers = channel.unary_unary(
+                '/magnetar.v1.Admin/ExportUsers',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ExportedUsersReply.FromString,
+                _registered_method=True)
         self.DeleteUser = channel.unary_unary(
                 '/magnetar.v1.Admin/DeleteUser',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.UserRequest.SerializeToString,
@@ -857,6 +862,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetUserGroups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportUsers(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1595,6 +1606,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.SetUserGroups,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.UserReply.SerializeToString,
+            ),
+            'ExportUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUsers,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ExportedUsersReply.SerializeToString,
             ),
             'DeleteUser': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteUser,
@@ -2989,6 +3005,33 @@ class Admin:
             '/magnetar.v1.Admin/SetUserGroups',
             magnetar_dot_wire_dot_admin__pb2.SetUserGroupsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.UserReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExportUsers',
+            magnetar_dot_wire_dot_admin__pb2.ListUsersRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ExportedUsersReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -78,6 +78,7 @@ class AdminStub:
     SetUserPassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserPasswordRequest, _admin_pb2.UserReply]
     EndPasswordRotation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]
     SetUserGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]
+    ExportUsers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.ExportedUsersReply]
     DeleteUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]
     CreateAccessKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateAccessKeyRequest, _admin_pb2.AccessKeyReply]
     DeleteAccessKey: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteAccessKeyRequest, _admin_pb2.UserReply]
@@ -259,6 +260,7 @@ class AdminAsyncStub(AdminStub):
     SetUserPassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserPasswordRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     EndPasswordRotation: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     SetUserGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserGroupsRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
+    ExportUsers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUsersRequest, _admin_pb2.ExportedUsersReply]  # type: ignore[assignment]
     DeleteUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     CreateAccessKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateAccessKeyRequest, _admin_pb2.AccessKeyReply]  # type: ignore[assignment]
     DeleteAccessKey: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteAccessKeyRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
@@ -653,6 +655,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.SetUserGroupsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.UserReply, _abc.Awaitable[_admin_pb2.UserReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ExportUsers(
+        self,
+        request: _admin_pb2.ListUsersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ExportedUsersReply, _abc.Awaitable[_admin_pb2.ExportedUsersReply]]: ...
 
     @_abc_1.abstractmethod
     def DeleteUser(

@@ -16,11 +16,22 @@ Secret = Annotated[str, Field(strict=True, exclude=True, repr=False)]
 
 
 class NewUser(Model):
-    """A new user, with either a password or the password hash of another system."""
+    """A new user, with either a password or a hash, of an export or of another system.
+
+    With `overwrite`, an existing user gets the password and the groups.
+    """
 
     password: Secret = ""
     password_hash: Secret = ""
     groups: ListOf[str] = Field(default_factory=list)
+    overwrite: bool = False
+
+
+class ExportedUser(Model):
+    """What creates the same user in another cluster, except for its access keys."""
+
+    groups: list[str]
+    password_hash: str = Field(repr=False)
 
 
 class NewPassword(Model):
@@ -70,8 +81,13 @@ async def _get(call: Call) -> User:
 async def _create(call: Call) -> None:
     new = call.body
     await call.administration.users.create(
-        *_user(call), new.password, new.groups, new.password_hash
+        *_user(call), new.password, new.groups, new.password_hash, overwrite=new.overwrite
     )
+
+
+async def _export(call: Call) -> ExportedUser:
+    found = await call.administration.users.export(*_user(call))
+    return ExportedUser(groups=[*found.groups], password_hash=found.password_hash)
 
 
 async def _delete(call: Call) -> None:
@@ -114,6 +130,14 @@ def _routes(users: str, owner: str) -> tuple[Route, ...]:
         Route("GET", user, "users.list", f"Get {whose}", _get, response=User),
         Route("PUT", user, "users.set", f"Create {whose}", _create, body=NewUser),
         Route("DELETE", user, "users.set", f"Delete {whose}", _delete),
+        Route(
+            "GET",
+            f"{user}/export",
+            "users.export",
+            f"Export {whose}",
+            _export,
+            response=ExportedUser,
+        ),
         Route(
             "PUT",
             f"{user}/password",

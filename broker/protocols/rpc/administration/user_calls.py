@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from contextlib import suppress
 from typing import Final
 
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
+from magnetar.errors import ResourceNotFound
 from magnetar.wire import admin_pb2 as pb
 from tenants.users import user_info
 
 PAGE_NAMES: Final = 10_000
+PAGE_EXPORTED: Final = 1_000
 
 
 class UserCalls:
@@ -19,7 +22,12 @@ class UserCalls:
 
     async def CreateUser(self, request: pb.CreateUserRequest, reply: pb.UserReply) -> None:
         found = await self._users.create(
-            request.tenant, request.name, request.password, request.groups, request.password_hash
+            request.tenant,
+            request.name,
+            request.password,
+            request.groups,
+            request.password_hash,
+            overwrite=request.overwrite,
         )
         fill(reply.user, user_info(found))
 
@@ -31,6 +39,17 @@ class UserCalls:
         start = bisect_right(names, request.after)
         reply.names.extend(names[start : start + PAGE_NAMES])
         reply.more = start + PAGE_NAMES < len(names)
+
+    async def ExportUsers(self, request: pb.ListUsersRequest, reply: pb.ExportedUsersReply) -> None:
+        names = await self._users.list(request.tenant)
+        start = bisect_right(names, request.after)
+        page = names[start : start + PAGE_EXPORTED]
+        for name in page:
+            with suppress(ResourceNotFound):  # deleted meanwhile
+                exported = await self._users.export(request.tenant, name)
+                fill(reply.users.add(), exported)
+        if start + PAGE_EXPORTED < len(names):
+            reply.after = page[-1]
 
     async def SetUserPassword(
         self, request: pb.SetUserPasswordRequest, reply: pb.UserReply

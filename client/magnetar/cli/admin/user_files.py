@@ -1,4 +1,4 @@
-"""Reads the users in a users file, Mosquitto's password file or RabbitMQ's definitions."""
+"""Reads the users in an export, a users file, or a file of Mosquitto or RabbitMQ."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ class FileUser:
     name: str
     password_hash: str = field(default="", repr=False)
     password: str = field(default="", repr=False)
+    groups: tuple[str, ...] = ()
 
 
 def users_in(path: Path) -> list[FileUser]:
@@ -59,9 +60,14 @@ def _definitions(path: Path, text: str) -> list[FileUser]:
         name, hashed, password = (
             fields.get(x) or "" for x in ("name", "password_hash", "password")
         )
-        if not name or not all(isinstance(x, str) for x in (name, hashed, password)):
+        groups = fields.get("groups", [])
+        texts = [name, hashed, password, *groups] if isinstance(groups, list) else [None]
+        if not name or not all(isinstance(x, str) for x in texts):
             raise InvalidArgument(
-                f"{path} has invalid users; write it with `rabbitmqctl export_definitions`"
+                f"{path} has invalid users; write it with `rabbitmqctl export_definitions` or"
+                " `magnetar admin users export`"
             )
-        users.append(FileUser(name, hashed and f"$rabbitmq${hashed}", password))
+        if hashed and not hashed.startswith("$"):
+            hashed = f"$rabbitmq${hashed}"
+        users.append(FileUser(name, hashed, password, tuple(groups)))
     return users

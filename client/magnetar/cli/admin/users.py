@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import os
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -225,30 +229,61 @@ def reencrypt_keys(url: ServiceUrl = DEFAULT_URL) -> None:
         typer.echo(f"secret keys encrypted again: {admin.users.reencrypt_access_keys():,}")
 
 
+@app.command("export")
+def export_users(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="New file for the users.")],
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Write users with their password hashes to a file.
+
+    Only superusers may export. Access keys are left out. `import` reads the file.
+    """
+    tenant = _owner(tenant, cluster)
+    with administration(url) as admin:
+        users = admin.users.export(tenant=tenant)
+    try:
+        with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as opened:
+            json.dump({"users": [*map(asdict, users)]}, opened, indent=1)
+    except OSError as error:
+        raise InvalidArgument(f"cannot create {file}: {error.strerror}; name a new file") from None
+    typer.echo(f"exported: {len(users):,}")
+
+
 @app.command("import")
 def import_users(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File with the users.")],
     tenant: Tenant = "",
     cluster: Cluster = False,
     groups: Groups = None,
+    overwrite: Annotated[
+        bool,
+        typer.Option("--overwrite", help="Give existing users the file's hashes and groups."),
+    ] = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Import users from a users file, Mosquitto or RabbitMQ.
+    """Import an export, a users file, or Mosquitto's or RabbitMQ's.
 
-    Existing users are not changed. If a user is invalid, the others are imported, and the
-    command fails.
+    Without --overwrite, existing users are not changed. If a user is invalid, the others are
+    imported, and the command fails.
     """
-    tenant, users, groups = _owner(tenant, cluster), users_in(file), groups or []
+    tenant, users = _owner(tenant, cluster), users_in(file)
     existing = invalid = 0
     with administration(url) as admin:
         for one in users:
+            roles = [*one.groups, *(groups or ())]
             try:
                 if one.password_hash:
                     admin.users.create_from_hash(
-                        one.name, one.password_hash, tenant=tenant, groups=groups
+                        one.name,
+                        one.password_hash,
+                        tenant=tenant,
+                        groups=roles,
+                        overwrite=overwrite,
                     )
                 elif one.password:
-                    admin.users.create(one.name, one.password, tenant=tenant, groups=groups)
+                    admin.users.create(one.name, one.password, tenant=tenant, groups=roles)
                 else:
                     raise InvalidArgument("it has no password")
             except ResourceExists:
