@@ -53,6 +53,7 @@ class PullService:
                 if owner is not None:
                     return await self._relay.call(
                         owner,
+                        opening.topic,
                         "Receive",
                         request.SerializeToString(),
                         request.wait_ms / 1000 + RELAY_SLACK_S,
@@ -102,7 +103,12 @@ class PullService:
                 request.relay = False
                 if owner is not None:
                     return await self._relay.call(
-                        owner, "Settle", request.SerializeToString(), RELAY_SLACK_S, context
+                        owner,
+                        request.topic,
+                        "Settle",
+                        request.SerializeToString(),
+                        RELAY_SLACK_S,
+                        context,
                     )
             await self._broker.settle(
                 await principal_of(self._broker.access, context),

@@ -47,7 +47,12 @@ class RedriveService:
                     await self._broker.while_authenticated(
                         principal,
                         self._relay.stream(
-                            owner, "Redrive", request.SerializeToString(), principal, context
+                            owner,
+                            request.topic,
+                            "Redrive",
+                            request.SerializeToString(),
+                            principal,
+                            context,
                         ),
                     )
                 else:

@@ -19,8 +19,10 @@ from broker.api.requests import SYSTEM, Login, Principal
 from broker.protocols.rpc.credentials import Metadata, forwarding_metadata, principal_of
 from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.stream_writer import Context
+from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address
+from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 from magnetar.wire.renewal import RENEW_CREDENTIALS, STREAM_ID_HEADER
@@ -32,19 +34,25 @@ RENEWAL_TIMEOUT_S = 3.0
 class Relay:
     """Forwards calls and streams to a topic's owner, for clients that cannot reach the owner.
 
-    The number of concurrent relays is limited. The owner receives the client's identity, but not
-    its credentials.
+    The number of concurrent relays is limited, and divided between tenants. The owner receives the
+    client's identity, but not its credentials.
     """
 
     def __init__(self, limit: int, access: AccessControl, open_channel: OpenChannel) -> None:
         self._open_channel = open_channel
         self._limit = limit
         self._access = access
-        self.streams = 0
+        self._shares = ByteBudget(limit)
+
+    @property
+    def streams(self) -> int:
+        """The number of streams and calls that are being relayed."""
+        return self._shares.taken_bytes
 
     async def run(
         self,
         owner: Address,
+        topic: str,
         method: str,
         first: bytes,
         frames: AsyncIterator[bytes],
@@ -59,7 +67,7 @@ class Relay:
         the frames are not parsed.
         """
         login = principal.login or Login(principal)
-        async with self._channel(owner) as channel:
+        async with self._channel(owner, topic) as channel:
             call: Any = channel.stream_stream(f"/{SERVICE}/{method}")(
                 metadata=forwarding_metadata(self._access, principal.current)
             )
@@ -72,13 +80,19 @@ class Relay:
                 await asyncio.gather(requests, return_exceptions=True)
 
     async def stream(
-        self, owner: Address, method: str, request: bytes, principal: Principal, context: Context
+        self,
+        owner: Address,
+        topic: str,
+        method: str,
+        request: bytes,
+        principal: Principal,
+        context: Context,
     ) -> None:
         """Forward one request to a topic's owner, and pass all replies back to the client.
 
         Raises ConnectionFailed if the owner is unreachable or the connection is lost.
         """
-        async with self._channel(owner) as channel:
+        async with self._channel(owner, topic) as channel:
             begin: Any = channel.unary_stream(f"/{SERVICE}/{method}")
             call = begin(request, metadata=forwarding_metadata(self._access, principal.current))
             await self._relay_replies(
@@ -130,35 +144,40 @@ class Relay:
                 await asyncio.gather(replies, return_exceptions=True)
 
     @asynccontextmanager
-    async def _channel(self, owner: Address) -> AsyncIterator[grpc.aio.Channel]:
-        if self.streams >= self._limit:
+    async def _channel(self, owner: Address, topic: str) -> AsyncIterator[grpc.aio.Channel]:
+        tenant = TopicName.parse(topic).tenant
+        if self.streams >= self._limit or not self._shares.has_room(tenant, size_bytes=1):
             raise ConnectionFailed(
-                f"limit of relayed streams reached ({self._limit:,} per broker; setting relays);"
-                " try another broker"
+                f"limit of relayed streams reached ({self._limit:,} per broker, divided between"
+                " tenants; setting relays); try another broker"
             )
-        self.streams += 1
         try:
-            async with self._open_channel(str(owner)) as channel:
-                yield channel
+            with self._shares.holding(tenant, 1):
+                async with self._open_channel(str(owner)) as channel:
+                    yield channel
         except grpc.aio.AioRpcError as error:
             raise ConnectionFailed(
                 f"connection to {owner} was lost while relaying: {error.details()}; look the"
                 " topic up again"
             ) from error
-        finally:
-            self.streams -= 1
 
     async def _metadata(self, context: Context) -> Metadata:
         return forwarding_metadata(self._access, await principal_of(self._access, context))
 
     async def call(
-        self, owner: Address, method: str, request: bytes, timeout_s: float, context: Context
+        self,
+        owner: Address,
+        topic: str,
+        method: str,
+        request: bytes,
+        timeout_s: float,
+        context: Context,
     ) -> bytes:
         """Forward one request to a topic's owner, and return the reply.
 
         Raises ConnectionFailed if the owner is unreachable or the connection is lost.
         """
-        async with self._channel(owner) as channel:
+        async with self._channel(owner, topic) as channel:
             call: Any = channel.unary_unary(f"/{SERVICE}/{method}")
             reply: bytes = await call(
                 request, timeout=timeout_s, metadata=await self._metadata(context)

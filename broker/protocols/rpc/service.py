@@ -236,7 +236,14 @@ class BrokerService:
                     await self._broker.while_authenticated(
                         principal,
                         self.relay.run(
-                            owner, kind.method, first, frames, principal, context, traffic
+                            owner,
+                            opening.topic,
+                            kind.method,
+                            first,
+                            frames,
+                            principal,
+                            context,
+                            traffic,
                         ),
                         topic.tenant,
                     )

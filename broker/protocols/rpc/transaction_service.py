@@ -78,7 +78,7 @@ class TransactionService:
             request.relay = False
             frame = request.SerializeToString()
             return await self._relay.call(
-                owner, "AcknowledgeInTransaction", frame, RELAY_SLACK_S, context
+                owner, request.topic, "AcknowledgeInTransaction", frame, RELAY_SLACK_S, context
             )
         await self._broker.transactions.acknowledge(
             principal,

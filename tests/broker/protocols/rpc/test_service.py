@@ -9,6 +9,7 @@ from broker.protocols.rpc.probe import GrpcProbe
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import ConsumerBusy
 from magnetar.wire import broker_pb2 as pb
+from tenants.administration import TenantAdministration
 from tests.broker.served import RawStream, channel_to, served
 from tests.broker.world import until, world
 
@@ -107,6 +108,25 @@ async def test_a_relay_serves_clients_that_cannot_reach_the_owner() -> None:
             assert pb.ProduceReply.FromString(await stream.read()).closed
             assert await stream.ended()
         await until(lambda: two.service.relay.streams == 0)
+
+
+async def test_one_tenant_cannot_use_all_relays() -> None:
+    async def is_relayed(topic: str) -> bool:
+        streams.append(stream := RawStream(channel, "Produce"))
+        opening = pb.OpenProducer(topic=topic, relay=True)
+        await stream.write(pb.ProduceRequest(open=opening).SerializeToString())
+        return pb.ProduceReply.FromString(await stream.read()).HasField("opened")
+
+    streams, other = [], "persistent://shop/sales/orders"
+    async with world() as made, served(made, "b1") as one, served(made, "b2") as two:
+        tenants = TenantAdministration(made.ground.embedded.open_session())
+        await tenants.create_tenant("shop")
+        await tenants.create_namespace("shop", "sales")
+        for topic in ("orders", other):
+            await one.node.broker.parts.locator.open_named(topic)
+        async with channel_to(two) as channel:
+            assert [await is_relayed("orders") for _ in range(12)].count(False) > 2
+            assert await is_relayed(other)
 
 
 async def test_bad_frames_end_their_own_stream_only() -> None:
