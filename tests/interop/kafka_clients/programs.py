@@ -32,6 +32,14 @@ def streams_jars() -> str:
     return download(f"kafka-streams-{kafka.VERSION}", *artifacts)
 
 
+def connect_jars() -> str:
+    artifacts = (
+        f"org.apache.kafka:connect-runtime:{kafka.VERSION}",
+        "org.apache.logging.log4j:log4j-slf4j-impl:2.25.5",
+    )
+    return download(f"connect-runtime-{kafka.VERSION}", *artifacts)
+
+
 def mirror_jars() -> str:
     return download(
         f"connect-mirror-{MIRROR_VERSION}",
@@ -44,6 +52,7 @@ def download_all() -> None:
     """Download what is missing. This needs the network."""
     tool_jars()
     streams_jars()
+    connect_jars()
     mirror_jars()
     kafka.download_server()
     if (BUILT / "complete").exists():
