@@ -25,7 +25,7 @@ from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
 from bench.memory_rows import many_clients, peak_shaving
-from bench.mqtt_rows import beside_mosquitto, many_devices, many_mqtt_topics
+from bench.mqtt_rows import beside_mosquitto, many_devices, many_logins, many_mqtt_topics
 from bench.noisy_neighbour import noisy_neighbour
 from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
@@ -332,6 +332,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "queue-backlog": queue_backlog,
     "temporary-queues": temporary_queues,
     "mqtt-devices": many_devices,
+    "mqtt-logins": many_logins,
     "mqtt-topics": many_mqtt_topics,
     "mqtt-rate": beside_mosquitto,
     "repair": repair,

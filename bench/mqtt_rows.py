@@ -3,9 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import itertools
 import json
 import resource
+import secrets
 import shutil
+import tempfile
+import time
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
@@ -15,10 +22,12 @@ from bench.magnetar_rows import in_loop, resident_mb
 from bench.one_broker import count_nodes, one_broker
 from bench.peers.servers import mosquitto, run_tool
 from bench.percentiles import Figures
-from demo.cluster import ROOT, ProcessCluster
+from bench.profile import processor_s
+from demo.cluster import ROOT, ProcessCluster, magnetar, tree_environment
 from demo.ports import free_port
 from magnetar.runtime.network import Address
-from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
+from magnetar.tokens import Key
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected, packet
 
 PAHO_GO: Final = "github.com/eclipse/paho.mqtt.golang@v1.5.2"
 QUICK_SHARE: Final = 100
@@ -29,15 +38,22 @@ WINDOW: Final = 500
 PUBLISHERS: Final = 100
 ROUNDS: Final = 3
 ROUND_S: Final = 8
+KEEP_ALIVE_S: Final = 60
+IDLE_S: Final = 2 * KEEP_ALIVE_S
+ITERATIONS: Final = 4_096
+"""With SHA-512, these cost at least as much as the SCRAM-SHA-256 hash of a created user."""
+PINGREQ: Final = 0xC0
+
+
+def _allow_many_sockets() -> None:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 4 * DEVICES), most))
 
 
 def many_devices(outer: ProcessCluster, quick: bool) -> Figures:
     """Each device has a persistent session, a will and a subscription, and gets one message."""
-    count, (_, most) = (
-        DEVICES // (QUICK_SHARE if quick else 1),
-        resource.getrlimit(resource.RLIMIT_NOFILE),
-    )
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 4 * DEVICES), most))
+    count = DEVICES // (QUICK_SHARE if quick else 1)
+    _allow_many_sockets()
 
     async def run(address: Address, pid: int) -> Figures:
         async with AsyncExitStack() as stack:
@@ -57,6 +73,77 @@ def many_devices(outer: ProcessCluster, quick: bool) -> Figures:
 
     with one_broker(outer, "mqtt") as (_, address, pid):
         return in_loop(run(address, pid))
+
+
+def many_logins(outer: ProcessCluster, quick: bool) -> Figures:
+    """Each device is a stored user, and all have one group's grant. Each has a subscription.
+
+    The users are imported from Mosquitto's password file.
+    """
+    count = DEVICES // (QUICK_SHARE if quick else 1)
+    passwords = {f"device-{number}": secrets.token_hex(12) for number in range(count)}
+    secret = secrets.token_hex(32)
+    _allow_many_sockets()
+    with tempfile.TemporaryDirectory(dir=outer.directory) as name:
+        key, file = Path(name, "key"), Path(name, "passwd")
+        key.write_text(secret)
+        with ThreadPoolExecutor() as threads:
+            file.write_text("".join(threads.map(_mosquitto_line, passwords, passwords.values())))
+        options = "--access-control=enforce", f"--token-key={key}", "--superuser=root"
+        token = {"MAGNETAR_TOKEN": Key("HS256", secret.encode()).sign({"sub": "root"})}
+        with one_broker(outer, "mqtt", options=options) as (cluster, address, pid):
+            for command in (
+                ("users", "import", str(file), "--tenant=public", "--group=fleet"),
+                ("permissions", "grant", "fleet", "produce,consume", "--namespace=public/default"),
+            ):
+                line = magnetar("admin", *command, f"--url={cluster.service_url}")
+                run_tool(line, tree_environment() | token)
+            return in_loop(_log_in_and_idle(address, pid, passwords, 1 if quick else IDLE_S))
+
+
+def _mosquitto_line(name: str, password: str) -> str:
+    salt = secrets.token_bytes(12)
+    digest = hashlib.pbkdf2_hmac("sha512", password.encode(), salt, ITERATIONS)
+    return f"{name}:$7${ITERATIONS}${b64encode(salt).decode()}${b64encode(digest).decode()}\n"
+
+
+async def _log_in_and_idle(
+    address: Address, pid: int, passwords: dict[str, str], idle_s: float
+) -> Figures:
+    devices: list[Raw] = []
+    waiting = iter(passwords.items())
+
+    async def log_in() -> None:
+        for name, password in waiting:
+            login = {"user": name, "password": password, "keep_alive_s": KEEP_ALIVE_S}
+            device = await stack.enter_async_context(connected(address, name, **login))
+            assert await device.subscribe(f"{name}/in/#") == [1]
+            devices.append(device)
+
+    async def ping() -> None:
+        """Ping each device once per keep-alive interval, evenly spread."""
+        began_s = time.monotonic()
+        for number in itertools.count():
+            due_s = began_s + number * KEEP_ALIVE_S / len(passwords)
+            await asyncio.sleep(due_s - time.monotonic())
+            if (at := number % len(passwords)) < len(devices):
+                devices[at].writer.write(packet(PINGREQ, b""))
+
+    async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+        pinging = tasks.create_task(ping())
+        began_s, before_s = time.monotonic(), processor_s(pid)
+        await asyncio.gather(*(log_in() for _ in range(AT_ONCE)))
+        connected_s, busy_s = time.monotonic(), processor_s(pid)
+        await asyncio.sleep(idle_s)
+        idle_share = (processor_s(pid) - busy_s) / (time.monotonic() - connected_s)
+        for device in devices:  # this fails if one was disconnected
+            await device.sync()
+        pinging.cancel()
+    return {
+        "connect_s": round(connected_s - began_s, 1),
+        "connect_processor_s": round(busy_s - before_s, 1),
+        "idle_core_percent": round(100 * idle_share, 1),
+    }
 
 
 def many_mqtt_topics(outer: ProcessCluster, quick: bool) -> Figures:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -19,13 +19,13 @@ from metadata.store import MetadataStore, child_names
 
 @contextmanager
 def one_broker(
-    outer: ProcessCluster, protocol: str, *more: str
+    outer: ProcessCluster, protocol: str, *more: str, options: Sequence[str] = ()
 ) -> Iterator[tuple[ProcessCluster, Address, int]]:
     """Start a cluster with one broker. Yield it, the protocol's address and the broker's pid."""
     ports: dict[str, Any] = dict.fromkeys((protocol, *more), True)
     with (
         tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder,
-        ProcessCluster(Path(folder), brokers=1, **ports) as cluster,
+        ProcessCluster(Path(folder), brokers=1, broker_options=options, **ports) as cluster,
     ):
         (name,) = cluster.broker_names
         port = getattr(cluster, f"{protocol}_ports")[name]

@@ -219,6 +219,11 @@ ROWS: Final = (
         Kind.FEATURE, (Target("kb_per_device", maximum=30),), runs=1,
     ),
     Row(
+        "mqtt-logins", "10,000 MQTT devices log in, each with its own password, and then idle",
+        Kind.FEATURE, (Target("connect_s", maximum=120), Target("idle_core_percent", maximum=10)),
+        runs=1,
+    ),
+    Row(
         "mqtt-topics", "a million MQTT topics get a message each",
         Kind.FEATURE, (Target("added_nodes", maximum=0),), runs=1,
     ),

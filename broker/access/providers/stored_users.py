@@ -55,13 +55,18 @@ class StoredUsersProvider:
 def _matching(passwords: tuple[Password, ...], given: str) -> Verifier | str | None:
     """Return the verifier or imported hash that matches. A failure hashes once per mechanism."""
     derive = cache(partial(derive_verifier, password=given))  # a rotation shares its salts
+    missing = []
     for mechanism in HASH_NAMES:
         verifiers = [found for one in passwords if (found := one.verifier(mechanism))]
         if not verifiers:
-            derive(mechanism, ITERATIONS, bytes(SALT_BYTES))
+            missing.append(mechanism)
         for one in verifiers:
             derived = derive(mechanism, one.iterations, one.salt)
             if hmac.compare_digest(derived.stored_key, one.stored_key):
                 return one
-    hashes = (one.imported_hash for one in passwords if one.imported_hash)
-    return next((one for one in hashes if matcher_of(one)(given)), None)
+    for password in passwords:
+        if password.imported_hash and matcher_of(password.imported_hash)(given):
+            return password.imported_hash
+    for mechanism in missing:
+        derive(mechanism, ITERATIONS, bytes(SALT_BYTES))
+    return None

@@ -182,6 +182,12 @@ async def test_failures_cost_the_same_and_rechecks_cost_nothing(node, users, has
     assert len(hashed) == 1
 
 
+async def test_an_imported_user_pays_for_scram_hashes_only_on_failure(node, users, hashed) -> None:
+    await users.create_from_hash("device", MOSQUITTO_7, tenant="shop")
+    assert await role_of(node, "shop/device", "test12") and not hashed
+    assert not await role_of(node, "shop/device", "wrong") and len(hashed) == 2
+
+
 async def test_a_tenant_cannot_take_the_name_of_another_user(made, tmp_path) -> None:
     (file := tmp_path / "users").write_text(f"filed:{hash_of('theirs')}\n")
     async with (

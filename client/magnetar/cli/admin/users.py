@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from magnetar.cli.admin.arguments import administration
-from magnetar.cli.admin.user_files import users_in
+from magnetar.cli.admin.user_files import FileUser, users_in
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.users import read_password
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, table
 from magnetar.errors import InvalidArgument, ResourceExists
 from magnetar.runtime.small_files import text_of
+
+MAX_CONCURRENT_IMPORTS: Final = 16
 
 app = typer.Typer(
     help="Manage the users that are stored in the cluster.",
@@ -270,25 +273,27 @@ def import_users(
     """
     tenant, users = _owner(tenant, cluster), users_in(file)
     existing = invalid = 0
-    with administration(url) as admin:
-        for one in users:
-            roles = [*one.groups, *(groups or ())]
-            try:
-                if one.password_hash:
-                    admin.users.create_from_hash(
-                        one.name,
-                        one.password_hash,
-                        tenant=tenant,
-                        groups=roles,
-                        overwrite=overwrite,
-                    )
-                elif one.password:
-                    admin.users.create(one.name, one.password, tenant=tenant, groups=roles)
-                else:
-                    raise InvalidArgument("it has no password")
-            except ResourceExists:
+
+    def create_user(one: FileUser) -> ResourceExists | InvalidArgument | None:
+        roles = [*one.groups, *(groups or ())]
+        try:
+            if one.password_hash:
+                admin.users.create_from_hash(
+                    one.name, one.password_hash, tenant=tenant, groups=roles, overwrite=overwrite
+                )
+            elif one.password:
+                admin.users.create(one.name, one.password, tenant=tenant, groups=roles)
+            else:
+                return InvalidArgument("it has no password")
+        except (ResourceExists, InvalidArgument) as error:
+            return error
+        return None
+
+    with administration(url) as admin, ThreadPoolExecutor(MAX_CONCURRENT_IMPORTS) as threads:
+        for one, error in zip(users, threads.map(create_user, users), strict=True):
+            if isinstance(error, ResourceExists):
                 existing += 1
-            except InvalidArgument as error:
+            elif error:
                 invalid += 1
                 typer.echo(f"cannot import user {one.name!r}: {error}", err=True)
     typer.echo(f"imported: {len(users) - existing - invalid:,}; already existed: {existing:,}")
