@@ -28,6 +28,7 @@ from broker.protocols.credentials import password_header
 from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationBasic
 from magnetar.admin.values import UserInfo
+from magnetar.cli.admin.user_files import users_in
 from magnetar.cli.app import app as cli
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
@@ -369,6 +370,20 @@ async def test_the_command_line_imports_and_manages_users(node, users, tmp_path)
     text.write_text("device:hidden\n")
     error = str((await run("import", str(text))).exception)
     assert ("line 1" in error, "hidden" in error) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ('// ours\n{"users": []}', "line 1: .* JSON, remove"),
+        ('{"users": [{"name": "a"}, {"name": null}]}', "user 2: expected a name"),
+        ("jos\xe9:$6$a\njose\u0301:$6$b", "twice"),
+    ],
+)
+def test_a_rejected_file_names_the_cause(text, cause, tmp_path) -> None:
+    (file := tmp_path / "users").write_text(text, "utf-8")
+    with pytest.raises(InvalidArgument, match=cause):
+        users_in(file)
 
 
 @pytest.mark.parametrize("name", ["md5", "sha512"])

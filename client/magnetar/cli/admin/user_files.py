@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import unicodedata
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -28,9 +29,9 @@ def users_in(path: Path) -> list[FileUser]:
         raise InvalidArgument(f"{path} has no users; check that it is the right file")
     seen = set()
     for one in users:
-        if one.name in seen:
+        if (name := unicodedata.normalize("NFC", one.name)) in seen:
             raise InvalidArgument(f"{path} lists user {one.name!r} twice; remove one of them")
-        seen.add(one.name)
+        seen.add(name)
     return users
 
 
@@ -40,10 +41,12 @@ def _lines(path: Path, text: str) -> list[FileUser]:
         if line and not line.startswith("#"):
             name, _, hashed = map(str.strip, line.partition(":"))
             if not name or not hashed.startswith("$"):
-                raise InvalidArgument(
-                    f"{path}, line {number}: expected NAME:HASH; if the file has clear passwords,"
-                    " hash them with `mosquitto_passwd -U`"
+                remedy = (
+                    "if the file has clear passwords, hash them with `mosquitto_passwd -U`"
+                    if '"users"' not in text
+                    else "if the file is JSON, remove what comes before the first {"
                 )
+                raise InvalidArgument(f"{path}, line {number}: expected NAME:HASH; {remedy}")
             users.append(FileUser(name, hashed))
     return users
 
@@ -55,7 +58,7 @@ def _definitions(path: Path, text: str) -> list[FileUser]:
         raise InvalidArgument(f"{path}, line {error.lineno}: invalid JSON: {error.msg}") from None
     listed = parsed.get("users", []) if isinstance(parsed, dict) else parsed
     users = []
-    for one in listed if isinstance(listed, list) else [None]:
+    for number, one in enumerate(listed if isinstance(listed, list) else [None], 1):
         fields = one if isinstance(one, dict) else {}
         name, hashed, password = (
             fields.get(x) or "" for x in ("name", "password_hash", "password")
@@ -64,8 +67,8 @@ def _definitions(path: Path, text: str) -> list[FileUser]:
         texts = [name, hashed, password, *groups] if isinstance(groups, list) else [None]
         if not name or not all(isinstance(x, str) for x in texts):
             raise InvalidArgument(
-                f"{path} has invalid users; write it with `rabbitmqctl export_definitions` or"
-                " `magnetar admin users export`"
+                f"{path}, user {number}: expected a name, and only text in its fields; write the"
+                " file with `rabbitmqctl export_definitions` or `magnetar admin users export`"
             )
         if hashed and not hashed.startswith("$"):
             hashed = f"$rabbitmq${hashed}"
