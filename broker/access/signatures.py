@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import logging
 from collections.abc import Awaitable, Callable
@@ -77,7 +78,11 @@ class Signatures:
                 return Principal(peer, found.role, groups=found.groups, identity=found)
             if not (principal := await as_token()).problem:
                 return principal
-            await self._wrong.count_failure(signed.access_key)
+            delay = asyncio.create_task(self._wrong.count_failure(signed.access_key), name="delay")
+            try:
+                await asyncio.wait([delay])
+            finally:  # otherwise a client could cancel its call to skip the delay
+                await delay
             raise Unauthorized(WRONG_SIGNATURE)
 
     async def _identify(self, signed: Signed) -> StoredIdentity | None:
