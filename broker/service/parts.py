@@ -393,6 +393,7 @@ class BrokerParts:
             context.clock,
             router,
             lambda: frozenset(one.incarnation for one in self.directory.all()),
+            self.schemas.check_no_schema,
         )
         self.features.add(Queues, lambda topic: Queues(topic, shared))
         acceptor = QueueAcceptor(self.locator, self.topic_lifecycle, self._common_level)
@@ -401,7 +402,13 @@ class BrokerParts:
 
     def _add_mqtt(self, context: BrokerContext, requests: RequestContext) -> None:
         self.mqtt_counters = counters = MqttCounters()
-        shared = MqttContext(context.settings.mqtt, context.clock, context.random, counters)
+        shared = MqttContext(
+            context.settings.mqtt,
+            context.clock,
+            context.random,
+            counters,
+            self.schemas.check_no_schema,
+        )
         self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))
         self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
         self.mqtt_requests = MqttRequests(requests, self.links, self.link_server)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 from typing import Protocol
@@ -16,6 +16,7 @@ from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 
 
@@ -58,3 +59,5 @@ class MqttContext:
     clock: Clock
     random: Random
     counters: MqttCounters
+    check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
+    """Raises IncompatibleSchema if the topic refuses producers without a schema."""

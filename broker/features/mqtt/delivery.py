@@ -104,7 +104,7 @@ class Delivery:
             self.consumers.pop(session, None)
 
     def follow_policies(self) -> None:
-        """Apply the topic's new dispatch rates."""
+        """Apply the topic's new dispatch rates and limits of unacknowledged messages."""
         for session, throttle in self._throttles.items():
             throttle.follow(self._host.policies)
             self.wake(session)
@@ -187,14 +187,21 @@ class Delivery:
         self.needs_log[session] = None
         self.log_needed.wake()
 
+    def _max_in_flight(self, connection: RemoteConnection) -> int:
+        """As for the rates, a connection is a consumer with a subscription of its own."""
+        policies, limit = self._host.policies, connection.max_in_flight
+        if 0 < policies.max_unacked_messages_per_consumer < limit:
+            limit = policies.max_unacked_messages_per_consumer
+        if 0 < policies.max_unacked_messages_per_subscription < limit:
+            limit = policies.max_unacked_messages_per_subscription
+        return limit
+
     def _drain(self, connection: RemoteConnection, session: MqttSession) -> bool:
         """Send what the connection can take. Return whether it could take more."""
-        throttle = self._throttles[session]
+        throttle, max_in_flight = self._throttles[session], self._max_in_flight(connection)
         try:
             while connection.unread_bytes < WINDOW_BYTES:
-                has_room = (
-                    len(session.in_flight) - len(connection.resend) < connection.max_in_flight
-                )
+                has_room = len(session.in_flight) - len(connection.resend) < max_in_flight
                 if connection.resend and has_room:
                     if throttle.queues and not throttle.admits():
                         break

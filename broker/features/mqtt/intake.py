@@ -14,6 +14,7 @@ from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import OwnProducer, take_batch
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
+from magnetar.topic import TopicName
 from metadata.brokers import MQTT
 
 PRODUCER_PREFIX: Final = "~mqtt-"
@@ -106,6 +107,8 @@ class Intake:
 
     async def _store(self, messages: list[Message]) -> None:
         if (producer := self._producer) is None or producer.session.closed:
+            topic = TopicName.parse(self._host.name)
+            await self._context.check_no_schema(topic, self._host.policies)
             name = f"{PRODUCER_PREFIX}{self._context.random.getrandbits(64):x}"
             producer = self._producer = await OwnProducer.open(self._host.publishing, name)
             producer.session.protocol = MQTT

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -21,6 +21,7 @@ from broker.topic.publishing.publishing import Publishing
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 
 
@@ -94,6 +95,8 @@ class QueueContext:
     owners: Owners
     incarnations: Callable[[], frozenset[str]]
     """Returns those of the registered brokers."""
+    check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
+    """Raises IncompatibleSchema if the topic refuses producers without a schema."""
 
 
 def future_of(start: Callable[[OnDone], None]) -> asyncio.Future[MagnetarError | None]:

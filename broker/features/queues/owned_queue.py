@@ -59,6 +59,7 @@ class OwnedQueue:
         self.queue = store.own.queue
         self.rules = self.queue.rules
         self.clock = context.clock
+        self.check_no_schema = context.check_no_schema
         self._namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners

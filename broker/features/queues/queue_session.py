@@ -31,6 +31,7 @@ from magnetar.errors import (
     NotSupported,
 )
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.topic import TopicName
 
 GETTER: Final = 0
 """The id of the consumer that serves `get`. It does not count as one of the queue's consumers."""
@@ -159,8 +160,11 @@ class QueueSession:
         return pb.Response(messages=end)
 
     async def _open_producer(self) -> OwnProducer:
-        publishing = self._queue.host.publishing
-        self._producer = await OwnProducer.open(publishing, self._producer_name, self._session.end)
+        host = self._queue.host
+        await self._queue.check_no_schema(TopicName.parse(host.name), host.policies)
+        self._producer = await OwnProducer.open(
+            host.publishing, self._producer_name, self._session.end
+        )
         self._stored_through = self._producer.session.last_sequence_id
         return self._producer
 
