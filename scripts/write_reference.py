@@ -1,4 +1,4 @@
-"""Generates the pages of docs/ on commands, metrics and settings from the code.
+"""Generates the pages of docs/ on commands, metrics, settings and ports from the code.
 
 With --check it writes nothing, and exits with status 1 if a page is out of date. The reference of
 the SDK is not committed: `make docs` builds it from the docstrings.
@@ -247,9 +247,32 @@ def configuration() -> str:
     return "\n".join(lines) + "\n"
 
 
+def port_exceptions() -> str:
+    """Return the page on the rules that do not hold on a port."""
+    from tests.ports.exceptions import PORT_NAMES, ROWS
+
+    lines = [
+        "# Exceptions by port",
+        "",
+        GENERATED,
+        "",
+        "[Permissions](../operating/users.md), their revocation, and the [rates, quotas and"
+        " bounds](../policies.md) are tested on every port:"
+        f" {', '.join(PORT_NAMES.values())}. They hold on all of them, except as listed here.",
+        "",
+        "| port | rules that do not apply | why, and what applies instead |",
+        "|---|---|---|",
+    ]
+    for ports, rules, reason in ROWS:
+        names = ", ".join(PORT_NAMES[one] for one in ports)
+        lines.append(f"| {names} | {'; '.join(rules)} | {reason} |")
+    return "\n".join(lines) + "\n"
+
+
 PAGES = {
     "reference/commands.md": commands,
     "reference/admin_commands.md": admin_commands,
+    "reference/port_exceptions.md": port_exceptions,
     "operating/metrics.md": metrics,
     "operating/configuration.md": configuration,
 }

@@ -1,0 +1,54 @@
+"""The register of rules, and the settings that are no rule of a port."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tests.ports.case import Case
+
+Check = Callable[[Case], None]
+
+
+class Rule(NamedTuple):
+    check: Check
+    covers: tuple[str, ...]
+    """The product's policies, limits and actions that the check shows to be honoured."""
+
+
+RULES: dict[str, Rule] = {}
+"""By the name that the manual's table of exceptions shows."""
+
+
+def rule(name: str, *covers: str) -> Callable[[Check], Check]:
+    """Register a check, which must also show that the client succeeds without the rule."""
+
+    def register(check: Check) -> Check:
+        assert name not in RULES
+        RULES[name] = Rule(check, covers)
+        return check
+
+    return register
+
+
+_NOT_PER_PORT = {
+    "It concerns the ledgers, which no client sees.": """
+        ensemble_size write_quorum ack_quorum max_ledger_bytes max_ledger_entries max_ledger_age_ms
+        roll_consumed_bytes roll_consumed_idle_ms""",
+    "The owner applies it to stored messages, without a request of a client.": """
+        retention_minutes retention_bytes compaction_threshold_bytes compaction_max_lag_ms
+        compaction_min_lag_ms retention_deletes_compacted tombstone_retention_ms message_ttl_ms
+        dead_letter_expired""",
+    "It selects the broker that serves a topic.": """
+        primary_brokers secondary_brokers anti_affinity_group""",
+    "It concerns the traffic between clusters, and needs a second one.": """
+        replication_clusters replication_topology replication_start replication_rate_messages
+        replication_rate_bytes replicate_subscriptions active_cluster failover_pending""",
+    "It selects how messages are ordered or delivered, and refuses no client.": """
+        auto_create_partitions global_order deduplication consumer_return_ms priority_dispatch""",
+    "The schema registry applies it to new schemas, which most protocols cannot send.": """
+        schema_compatibility schema_auto_update""",
+    "It is an option of one protocol.": "kafka_delay_headers kafka_configs",
+}
+NOT_PER_PORT = {name: why for why, names in _NOT_PER_PORT.items() for name in names.split()}
+"""The reason why a setting has no check."""
