@@ -10,7 +10,7 @@ from itertools import count
 
 import magnetar.sync
 from magnetar.admin.acl_values import Acl
-from metadata.brokers import AMQP
+from metadata.brokers import AMQP, ROCKETMQ
 from tests.broker.protocols.pulsar.cluster import Cluster
 from tests.ports.drivers import DRIVERS, Driver, Login, Poll, Refused
 
@@ -32,7 +32,7 @@ class Case:
         self, cluster: Cluster, root: magnetar.sync.Client, port: str, patience_s: float
     ) -> None:
         self.root, self.admin, self.port = root, root.admin, port
-        self._cluster, self._patience_s = cluster, patience_s
+        self.cluster, self._patience_s = cluster, patience_s
         self.stack = ExitStack()
         self.tenant = f"tenant{next(_numbers)}"
         self.namespace = f"{self.tenant}/sales"
@@ -62,9 +62,21 @@ class Case:
         return self.admin.topics.stats(self.full(topic))
 
     def add_user(self, name: str, *groups: str, tenant: str = "") -> Login:
-        login = Login(tenant or self.tenant, name, f"{PASSWORD} of {tenant}")
+        login = Login(tenant or self.tenant, name, f"{PASSWORD} {next(_numbers)}")
         self.admin.users.create(name, login.password, tenant=login.tenant, groups=groups)
-        return login
+        return self.with_access_key(login)
+
+    def with_access_key(self, login: Login) -> Login:
+        """On the port that needs one, create an access key whose secret is the password."""
+        if self.port != ROCKETMQ:
+            return login
+        key = self.admin.users.create_access_key(
+            login.user,
+            tenant=login.tenant,
+            access_key=f"access-key-{next(_numbers)}",
+            secret_key=login.password,
+        )
+        return login._replace(access_key=key.access_key)
 
     def grant(self, *actions: str, role: str = USER, topic: str = "", **more: str) -> None:
         where = {"topic": self.full(topic)} if topic else {"namespace": self.namespace}
@@ -79,6 +91,9 @@ class Case:
         where = {"topic": self.full(topic)} if topic else {"namespace": self.namespace}
         self.admin.policies.set(policies, **where)
 
+    def limit_tenant(self, **limits: int | None) -> None:
+        self.admin.tenants.set_limits(self.tenant, limits)
+
     def feed(self, *payloads: bytes, topic: str = TOPIC) -> None:
         with self.root.create_producer(self.full(topic)) as producer:
             for payload in payloads:
@@ -88,7 +103,7 @@ class Case:
 
     def client(self, login: Login | None = None) -> Driver:
         """Return a new client, which is closed with the case at the latest."""
-        driver = DRIVERS[self.port](self._cluster, self.namespace, login or self.login)
+        driver = DRIVERS[self.port](self.cluster, self.namespace, login or self.login)
         self.stack.callback(driver.close)
         return driver
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import time
@@ -14,6 +15,7 @@ from http.client import HTTPConnection
 from typing import ClassVar, NamedTuple
 
 import confluent_kafka as kafka
+import grpc
 import pika
 import pulsar
 from confluent_kafka.admin import AdminClient, ConfigResource
@@ -27,6 +29,7 @@ from metadata import brokers
 from tests.broker.protocols.pulsar import raw as raw_pulsar
 from tests.broker.protocols.pulsar.cluster import EARLIEST, SILENT, WAIT_MS, Cluster
 from tests.broker.protocols.rocketmq import raw as rocketmq
+from tests.broker.protocols.rocketmq.test_access_keys import signature
 
 WAIT_S = WAIT_MS // 1000
 POLL_MS = 100
@@ -44,6 +47,8 @@ class Login(NamedTuple):
     user: str
     password: str = ""
     token: str = ""
+    access_key: str = ""
+    """For RocketMQ. Its secret key is `password`."""
 
     @property
     def name(self) -> str:
@@ -68,9 +73,11 @@ class Driver(ABC):
     """One client in one namespace. It connects at its first request, and stays connected."""
 
     protocol: ClassVar[str]
+    retry_after_s = WAIT_S
+    """When to subscribe again, for a library that waits for its timeout after a retriable error."""
 
-    def __init__(self, cluster: Cluster, namespace: str, login: Login) -> None:
-        self._cluster, self._node = cluster, cluster.nodes[0]
+    def __init__(self, cluster: Cluster, namespace: str, login: Login, broker: int = 0) -> None:
+        self._cluster, self._node = cluster, cluster.nodes[broker]
         self._namespace, self._login = namespace, login
         self._stack = ExitStack()
         self._by_topic: dict = {}
@@ -289,7 +296,9 @@ class Pulsar(Driver):
             if login.token
             else pulsar.AuthenticationBasic(login.name, login.password)
         )
-        client = pulsar.Client(f"pulsar://{self._node.pulsar_address}", given, logger=SILENT)
+        client = pulsar.Client(
+            f"pulsar://{self._node.pulsar_address}", given, self.retry_after_s, logger=SILENT
+        )
         self._stack.callback(client.close)  # `shutdown` would hold the GIL, which the brokers need
         return client
 
@@ -325,9 +334,12 @@ class Pulsar(Driver):
             raise Refused(results or "disconnected")
 
     def _subscribe(self, topics, group):
-        return self._client.subscribe(
-            topics, group, pulsar.ConsumerType.Shared, consumer_name="driver", **EARLIEST
-        )
+        for _ in range(WAIT_S // self.retry_after_s):
+            with suppress(pulsar.Timeout):
+                return self._client.subscribe(
+                    topics, group, pulsar.ConsumerType.Shared, consumer_name="driver", **EARLIEST
+                )
+        raise TimeoutError("the broker did not respond")
 
     @staticmethod
     def _messages(consumer) -> Iterator[pulsar.Message]:
@@ -469,8 +481,8 @@ class Kafka(Driver):
 
     def _has_two_members(self, group: str) -> bool:
         """Then one of them gets no partition."""
-        with suppress(kafka.KafkaException):  # the group does not exist yet
-            return len(self._result(self._admin.describe_consumer_groups([group])).members) > 1
+        with suppress(kafka.KafkaException, TimeoutError):  # no such group yet, or no login
+            return len(self._admin.describe_consumer_groups([group])[group].result(1).members) > 1
         return False
 
     @cached_property
@@ -647,10 +659,38 @@ class RocketMq(Driver):
     @cached_property
     def _raw(self) -> rocketmq.Raw:
         login, stack = self._login, AsyncExitStack()
-        key = login.token or f"{login.name}:{login.password}"
-        connected = rocketmq.connected(self._node.rocketmq_address, key, self._namespace)
+
+        async def connect() -> rocketmq.Raw:
+            connected = rocketmq.connected(
+                self._node.rocketmq_address, login.token, self._namespace
+            )
+            raw = await stack.enter_async_context(connected)
+            if not login.token:
+                date, signed = signature(login.password)
+                header = f"{login.access_key}, SignedHeaders=x-mq-date-time, Signature={signed}"
+                raw.metadata[1:] = [
+                    ("authorization", f"MQv2-HMAC-SHA1 Credential={header}"),
+                    ("x-mq-date-time", date),
+                ]
+            raw.metadata.append(
+                ("x-mq-namespace", f"{login.tenant}/{self._namespace.split('/')[1]}")
+            )
+            stream = await stack.enter_async_context(raw.telemetry())
+            stack.callback(asyncio.create_task(self._keep_open(raw, stream)).cancel)
+            return raw
+
         self._stack.callback(lambda: self._cluster.run(stack.aclose()))
-        return self._cluster.run(stack.enter_async_context(connected))
+        return self._cluster.run(connect())
+
+    @staticmethod
+    async def _keep_open(raw: rocketmq.Raw, stream: rocketmq.Telemetry) -> None:
+        """Open the telemetry stream again when it first ends, as RocketMQ's clients do."""
+        ends = rocketmq.Refused, EOFError, TimeoutError, grpc.RpcError
+        with suppress(*ends):
+            await stream.read()
+        with suppress(*ends):
+            async with raw.telemetry() as second:
+                await second.read()
 
     @contextmanager
     def _refusals(self):

@@ -32,6 +32,11 @@ _EACH_CONSUMER = "`max_consumers_per_topic` counts each client"
 
 ROWS = (
     Row(
+        (HTTP,),
+        ("a tenant's `max_connections`", "a connection is listed with its user, and can be closed"),
+        "Each request logs in by itself, so there is no connection of a user.",
+    ),
+    Row(
         (HTTP, ROCKETMQ),
         ("`max_producers_per_topic` counts each client", _EACH_CONSUMER, "`subscribe_rate`"),
         "A client only sends requests, so what counts is the producer or consumer that its broker"

@@ -8,7 +8,6 @@ from functools import partial
 
 from magnetar import ConsumerType
 from magnetar.errors import BacklogQuotaExceeded
-from metadata.brokers import PULSAR
 from tests.ports.case import BOTH, GROUP, OTHER_GROUP, OTHER_TOPIC, TOPIC, Case, refusal_of
 from tests.ports.drivers import WAIT_S
 from tests.ports.permissions import SCHEMA, creates
@@ -19,6 +18,7 @@ PAYLOAD = b"x" * SIZE_BYTES
 DAY_S = 86_400
 """A period in which a rate allows nothing but its first burst during a test."""
 ALLOWED, OFFERED = 3, 10
+PER_S = 2
 
 
 def limit(*policies: str, name: str = ""):
@@ -207,25 +207,25 @@ def backlog_of_consumer(case: Case) -> None:
 # --- rates
 
 
-def publishes_slowly(case: Case, per_s: int) -> None:
-    """See that no more messages are stored than the rate, its burst and one in debt allow."""
+def publishes_slowly(case: Case, burst_s: int = 1) -> None:
+    """See that no more messages are stored than `PER_S`, its burst and one in debt allow."""
     (client := case.client()).publish(TOPIC, b"x")
     started_s = time.monotonic()
-    for stored in range(1, 3 * per_s + 2):
+    for stored in range(1, (burst_s + 2) * PER_S + 2):
         client.publish(TOPIC, PAYLOAD)
-        assert stored <= per_s * (time.monotonic() - started_s) + per_s + 1
+        assert stored <= PER_S * (time.monotonic() - started_s + burst_s) + 1
 
 
 @limit("publish_rate_messages")
 def publish_rate_messages(case: Case) -> None:
-    case.set(publish_rate_messages=2)
-    publishes_slowly(case, 2)
+    case.set(publish_rate_messages=PER_S)
+    publishes_slowly(case)
 
 
 @limit("publish_rate_bytes")
 def publish_rate_bytes(case: Case) -> None:
-    case.set(publish_rate_bytes=2 * SIZE_BYTES)
-    publishes_slowly(case, 2)
+    case.set(publish_rate_bytes=PER_S * SIZE_BYTES)
+    publishes_slowly(case)
 
 
 def holds_back(case: Case, *, acknowledge: bool = True, consumers: int = 1, **policies) -> None:
@@ -273,13 +273,13 @@ def subscribe_rate(case: Case) -> None:
     for _ in range(2):
         subscribes(case)
     client = case.client()
+    client.retry_after_s = 2
     third = case.in_background(partial(refusal_of, partial(client.consume, TOPIC, GROUP)))
     try:
         case.until(lambda: "subscribe_rate" in str(case.stats().blocked), "the consumer waits")
         assert not third.done() or third.result()
     finally:
         case.set(subscribe_rate=None)
-    if case.port != PULSAR:  # its Python client does not try again, and waits for its timeout
-        third.result(WAIT_S)
+    third.result(WAIT_S)
     client.close()
     case.soon_allowed(case.consumes)

@@ -74,12 +74,17 @@ def group_left(case: Case) -> None:
     stops(case, partial(case.admin.users.set_groups, USER, [], tenant=case.tenant))
 
 
-@rule("removing a password stops its clients")
+@rule("removing a password or an access key stops its clients")
 def password_removed(case: Case) -> None:
     case.grant(*BOTH)
-    case.admin.users.set_password(USER, "the next", tenant=case.tenant, keep_previous=True)
-    stops(case, partial(case.admin.users.end_rotation, USER, tenant=case.tenant))
-    case.publishes(login=case.login._replace(password="the next"))
+    users, renewed = case.admin.users, case.login._replace(password="the next password")
+    users.set_password(USER, renewed.password, tenant=case.tenant, keep_previous=True)
+    renewed = case.with_access_key(renewed)
+    if old_key := case.login.access_key:
+        stops(case, partial(users.delete_access_key, USER, old_key, tenant=case.tenant))
+    else:
+        stops(case, partial(users.end_rotation, USER, tenant=case.tenant))
+    case.publishes(login=renewed)
 
 
 def with_token(case: Case, **claims: int) -> Login:

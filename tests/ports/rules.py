@@ -16,6 +16,8 @@ class Rule(NamedTuple):
     """The product's policies, limits and actions that the check shows to be honoured."""
 
 
+OF_TENANT = "tenant."
+"""The prefix of a tenant's limits in `Rule.covers`, since some have the name of a policy."""
 RULES: dict[str, Rule] = {}
 """By the name that the manual's table of exceptions shows."""
 
@@ -48,6 +50,7 @@ _NOT_PER_PORT = {
         auto_create_partitions global_order deduplication consumer_return_ms priority_dispatch""",
     "The schema registry applies it to new schemas, which most protocols cannot send.": """
         schema_compatibility schema_auto_update""",
+    "It refuses a call of an administrator, not a client of a port.": f"{OF_TENANT}max_users",
     "It is an option of one protocol.": "kafka_delay_headers kafka_configs",
 }
 NOT_PER_PORT = {name: why for why, names in _NOT_PER_PORT.items() for name in names.split()}

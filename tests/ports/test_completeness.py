@@ -7,11 +7,12 @@ from dataclasses import fields
 from broker.node import _OPTIONAL_HANDLERS
 from metadata.brokers import GRPC, HTTP
 from tenants.permissions import ACTIONS, ADMIN
-from tenants.policies import TopicPolicies
-from tests.ports import limits, permissions, revocations  # noqa: F401
+from tenants.policies import SETTINGS
+from tenants.tenant_limits import TenantLimits
+from tests.ports import limits, permissions, revocations, tenant_limits  # noqa: F401
 from tests.ports.drivers import DRIVERS
 from tests.ports.exceptions import EXCEPTIONS, PORT_NAMES, ROWS
-from tests.ports.rules import NOT_PER_PORT, RULES
+from tests.ports.rules import NOT_PER_PORT, OF_TENANT, RULES
 
 
 def test_every_port_has_a_driver():
@@ -19,7 +20,8 @@ def test_every_port_has_a_driver():
 
 
 def test_every_policy_limit_and_action_has_a_check_or_a_reason_for_none():
-    existing = {one.name for one in fields(TopicPolicies)} | {ADMIN, *ACTIONS}
+    existing = {one.name for one in SETTINGS} | {ADMIN, *ACTIONS}
+    existing |= {OF_TENANT + one.name for one in fields(TenantLimits)}
     checked = {name for rule in RULES.values() for name in rule.covers}
 
     assert checked | {*NOT_PER_PORT} == existing

@@ -10,7 +10,7 @@ from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationToken
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.protocols.pulsar.cluster import running_cluster
-from tests.ports import limits, permissions, revocations  # noqa: F401
+from tests.ports import limits, permissions, revocations, tenant_limits  # noqa: F401
 from tests.ports.case import Case
 from tests.ports.drivers import DRIVERS, WAIT_S, Refused
 from tests.ports.exceptions import EXCEPTIONS
@@ -24,9 +24,10 @@ the exception is obsolete."""
 
 
 @pytest.fixture(scope="module")
-def check():
+def check(tmp_path_factory):
+    (secrets_key := tmp_path_factory.mktemp("ports") / "secrets.key").write_text("k" * 32)
     ports = dict.fromkeys(("kafka_port", "amqp_port", "mqtt_port", "rocketmq_port"), 0)
-    settings = access(limits=AuthenticationLimits(timeout_s=60))
+    settings = access(limits=AuthenticationLimits(timeout_s=60), secrets_key=str(secrets_key))
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CLUSTER_KEY", SECRET)
         patch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.1)
