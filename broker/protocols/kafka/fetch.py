@@ -143,6 +143,7 @@ class Fetch:
 
     async def _read(self, read: Read) -> None:
         max_bytes, size_bytes, last = min(read.left_bytes, self._left_bytes), 0, None
+        messages = 0
         end = read.fetcher.readable_end(self._committed)
         entries = await read.fetcher.read(read.offset, max_bytes, self._committed)
         if not entries and read.offset < end:  # the log ends with a gap
@@ -161,6 +162,10 @@ class Fetch:
             if size_bytes + batch_bytes > max_bytes and (self._size_bytes or size_bytes):
                 read.left_bytes = 0
                 self._is_full |= size_bytes + batch_bytes > self._left_bytes
+                break
+            messages += len(fetched.offsets)
+            if last is not None and not read.fetcher.affords(messages, size_bytes + batch_bytes):
+                read.left_bytes = 0
                 break
             read.parts += parts
             self.messages += len(fetched.offsets)

@@ -142,6 +142,14 @@ class Fetcher:
                 wait_s = max(wait_s, queue.rate.wait_s(1, self._clock.monotonic_s()))
         return min(wait_s, MAX_THROTTLE_S)
 
+    def affords(self, messages: int, size_bytes: int) -> bool:
+        """Return whether the dispatch rates allow a response with this much now."""
+        return all(
+            queue.rate.affordable(messages, size_bytes / messages) == messages
+            for queue in self._host.dispatch_rates
+            if queue.rate.limit
+        )
+
     async def read(
         self, offset: int, max_bytes: int, committed: bool = False, *, uncompacted: bool = False
     ) -> list[Fetched]:

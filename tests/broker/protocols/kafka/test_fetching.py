@@ -253,6 +253,17 @@ async def test_the_dispatch_rate_makes_a_fetch_empty(raw, sdk):
     assert (await sdk.admin.topics.stats("t")).outgoing.messages == 1
 
 
+@pytest.mark.parametrize("rate", [{"dispatch_rate_messages": 3}, {"dispatch_rate_bytes": 3_600}])
+async def test_a_fetch_gets_no_more_batches_than_the_dispatch_rate_allows(raw, sdk, rate):
+    await sdk.admin.policies.set(rate | {"dispatch_rate_period_s": 86_400}, topic="t")
+    for _ in range(10):
+        await raw.produce("t", batch(bytes(1_000)))
+
+    await raw.fetch("t")
+
+    assert (await sdk.admin.topics.stats("t")).outgoing.messages == 3
+
+
 async def test_compacted_records_free_their_log_and_outlast_the_policy(raw, sdk, loaded):
     await raw.create("c", 1, {"cleanup.policy": "compact", "retention.ms": "-1"})
     await sdk.admin.policies.set({"max_ledger_entries": 1}, topic="c")
