@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Final
 from weakref import WeakValueDictionary
 
-from broker.api.internal_topics import is_reserved, may_be_internal, stores_state
+from broker.api.internal_topics import may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
 from broker.cluster.catalog.topic_pattern import TopicPattern
 from magnetar.errors import (
@@ -212,13 +212,13 @@ class TopicCatalog:
             topic: max(count, 1)
             for namespace in await NamespaceRepository(self._store).list(tenant)
             for topic, count in (await self.partitions_by_topic(tenant, namespace)).items()
-            if not (may_be_internal(topic) and is_reserved(TopicName.parse(topic)))
+            if not (may_be_internal(topic) and stores_state(TopicName.parse(topic)))
         }
 
     @contextlib.asynccontextmanager
     async def _within_tenant_limit(self, name: TopicName, partitions: int) -> AsyncIterator[None]:
         limit = self._limits_of(name.tenant).max_topics
-        if not limit or is_reserved(name):
+        if not limit or stores_state(name):
             yield
             return
         async with self._creating.setdefault((name.tenant, ""), asyncio.Lock()):

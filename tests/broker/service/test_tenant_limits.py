@@ -80,7 +80,8 @@ async def test_limits_over_rest_and_on_the_command_line(two):
 
     url = f"http://{two.far.node.admin_address}/admin/v2/tenants/shop"
     await two.admin.topics.create("shop/a/t", 3)
-    await magnetar("set-limits", "shop", "max_topics=1_000", "max_users=2")
+    shown = await magnetar("set-limits", "shop", "max_topics=1_000", "max_users=2")
+    assert "max_storage_bytes none max_topics 1000" in shown
     async with aiohttp.ClientSession() as http:
         changes = {"maxUsers": 0, "maxConnections": 9}, {"maxUser": 1}, {"maxUsers": -1}
         statuses = [(await http.post(f"{url}/limits", json=one)).status for one in changes]
@@ -105,6 +106,7 @@ async def test_topics_partitions_and_queues_of_all_namespaces_count(two):
 
     for attempt in (
         lambda: two.admin.topics.create("shop/a/more"),
+        lambda: two.admin.topics.create("shop/a/__consumer_offsets", 20),
         lambda: two.admin.topics.grow("shop/a/parts", 3),
         lambda: two.admin.queues.create("more", namespace="shop/a"),
         lambda: two.client.create_producer("shop/a/more"),
@@ -119,6 +121,8 @@ async def test_topics_partitions_and_queues_of_all_namespaces_count(two):
     await two.admin.topics.create("of-another-tenant")
     await two.admin.topics.delete("shop/a/parts")
     await two.admin.topics.create("shop/a/more")
+    await two.admin.topics.create("shop/a/__consumer_offsets")
+    assert (await two.admin.tenants.usage("shop")).topics == 5
 
 
 async def test_storage_counts_unloaded_topics_and_consuming_frees_it(two):

@@ -131,4 +131,5 @@ def set_limits(
         wanted[name] = value
     with administration(url) as admin:
         found = admin.tenants.set_limits(tenant, wanted)
-    dump(output, found) if output.structured else record(plain(found))
+    rows = ({"limit": name, "value": value or "none"} for name, value in plain(found).items())
+    dump(output, found) if output.structured else table(rows, "no limits")
