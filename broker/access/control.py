@@ -325,10 +325,7 @@ class AccessControl:
         if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
             return None
         if principal.tenant and (need is Need.CLUSTER or resource.tenant != principal.tenant):
-            return NotPermitted(
-                f"role {role!r} may not do {operation} on {resource}: it has rights only within the"
-                f" tenant {principal.tenant}; use a user of the cluster"
-            )
+            return _outside_own_tenant(principal, need, operation, resource)
         if need is Need.CLUSTER or not resource.tenant:
             for_peer = f", and --replication-role {quote(f'{role}={resource.tenant}')} allows it"
             return NotPermitted(
@@ -442,4 +439,19 @@ def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant
         f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}; an"
         f" administrator of the tenant can run: magnetar admin permissions grant {quote(role)}"
         f" {action} {where}"
+    )
+
+
+def _outside_own_tenant(
+    principal: Principal, need: Need, operation: str, resource: Resource
+) -> NotPermitted:
+    """Return the refusal for a tenant's user that asks for more than its tenant can grant."""
+    refused = f"role {principal.role!r} may not do {operation} on {resource}"
+    if resource.tenant == principal.tenant:
+        return NotPermitted(f"{refused}, which is for superusers; ask the cluster's operator")
+    remedy = "use a user of the cluster"
+    if need is not Need.CLUSTER and resource.namespace:
+        remedy = "use a namespace of that tenant, or a user of the cluster"
+    return NotPermitted(
+        f"{refused}: it has rights only within the tenant {principal.tenant}; {remedy}"
     )

@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from typer.testing import CliRunner
 
+from magnetar import AuthenticationBasic, Client
 from magnetar.cli.app import app as cli
 from magnetar.errors import InvalidArgument, Unauthorized
 from metadata.users import Password
@@ -51,6 +52,12 @@ async def test_an_import_of_an_export_gives_the_same_users(node, tmp_path, monke
         assert "imported: 2" in await run("import", str(file), "--tenant", "public", "--overwrite")
 
         assert await users.export(tenant="public") == await users.export(tenant="shop")
+
+        clear = tmp_path / "definitions.json"
+        clear.write_text('{"users": [{"name": "bob", "password": "clear", "groups": ["ops"]}]}')
+        assert "imported: 1" in await run("import", str(clear), "--tenant", "shop", "--overwrite")
+        assert (await users.get("bob", tenant="shop")).groups == ("ops",)
+    assert await role_of(node, "shop/bob", "clear")
     assert file.stat().st_mode & 0o777 == 0o600
     for name, password in [("alice", "old"), ("alice", "new"), ("bob", "test12")]:
         assert await role_of(node, f"public/{name}", password) == f"tenant:public/{name}"
@@ -70,6 +77,32 @@ async def test_only_a_superuser_exports(node) -> None:
         exported = await (await http.get(f"{users}/alice/export")).json()
         assert (await http.put(f"{users}/copy", json=exported)).ok
     assert await role_of(node, "shop/copy", "secret")
+
+
+async def test_an_export_is_audited_without_its_hashes(node, caplog) -> None:
+    caplog.set_level("INFO", "audit")
+    async with client(node, "root") as root:
+        await root.admin.users.create("alice", "secret", tenant="shop")
+        await root.admin.users.export(tenant="shop")
+    path = "/admin/v2/tenants/shop/users/alice"
+    async with aiohttp.ClientSession(headers={"Authorization": bearer("root")}) as http:
+        for one in (path, f"{path}/export"):
+            assert (await http.get(f"http://{node.admin_address}{one}")).ok
+
+    assert 'ExportUsers: tenant: "shop" by root' in caplog.text
+    assert f"GET {path}/export by root" in caplog.text
+    assert f"GET {path} by" not in caplog.text and "$magnetar$" not in caplog.text
+
+
+async def test_a_tenants_user_learns_the_remedy_for_a_refusal(node) -> None:
+    async with client(node, "root") as root:
+        await root.admin.users.create("alice", "secret", tenant="shop")
+    login = AuthenticationBasic("shop/alice", "secret")
+    async with Client(f"magnetar://{node.address}", authentication=login) as alice:
+        with pytest.raises(Unauthorized, match="on tenant shop, which is for superusers"):
+            await alice.admin.users.export(tenant="shop")
+        with pytest.raises(Unauthorized, match="use a namespace of that tenant"):
+            await alice.create_producer("orders")
 
 
 @pytest.mark.parametrize(

@@ -77,8 +77,8 @@ class Route:
     """The status code for an invalid value. Pulsar uses different codes for different calls."""
     subscription: Callable[[Any, Any], str] | None = None
     """A function that returns the subscription to authorize, given the query and the body."""
-    is_audited: bool = True
-    """False for a publish, and for a POST that changes nothing. A GET is never audited."""
+    is_audited: bool | None = None
+    """By default, all methods but GET are. A publish is not, and a GET of password hashes is."""
 
     @property
     def is_messaging(self) -> bool:

@@ -151,9 +151,10 @@ class _RequestParser:
     async def read_and_describe(self) -> AuditEntry | None:
         """Parse the rest of the request, and return its audit entry, if it has one."""
         await self._read()
-        if self._route.method == "GET" or not self._route.is_audited:
+        route = self._route
+        if not (route.method != "GET" if route.is_audited is None else route.is_audited):
             return None
-        return AuditEntry(f"{self._route.method} {self._request.rel_url}", self._audited_body())
+        return AuditEntry(f"{route.method} {self._request.rel_url}", self._audited_body())
 
     async def _read(self) -> None:
         if not self._is_read:

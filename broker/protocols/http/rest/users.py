@@ -137,6 +137,7 @@ def _routes(users: str, owner: str) -> tuple[Route, ...]:
             f"Export {whose}",
             _export,
             response=ExportedUser,
+            is_audited=True,
         ),
         Route(
             "PUT",

@@ -262,7 +262,7 @@ def import_users(
     groups: Groups = None,
     overwrite: Annotated[
         bool,
-        typer.Option("--overwrite", help="Give existing users the file's hashes and groups."),
+        typer.Option("--overwrite", help="Give existing users the file's passwords and groups."),
     ] = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -282,7 +282,13 @@ def import_users(
                     one.name, one.password_hash, tenant=tenant, groups=roles, overwrite=overwrite
                 )
             elif one.password:
-                admin.users.create(one.name, one.password, tenant=tenant, groups=roles)
+                try:
+                    admin.users.create(one.name, one.password, tenant=tenant, groups=roles)
+                except ResourceExists:
+                    if not overwrite:
+                        raise
+                    admin.users.set_groups(one.name, roles, tenant=tenant)
+                    admin.users.set_password(one.name, one.password, tenant=tenant)
             else:
                 return InvalidArgument("it has no password")
         except (ResourceExists, InvalidArgument) as error:
