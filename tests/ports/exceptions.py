@@ -100,14 +100,18 @@ ROWS = (
         "Sessions are not subscriptions of the topic, so each connection has its own subscription"
         " rate and limit of unacknowledged messages, also in a shared subscription.",
     ),
-    Row((AMQP, MQTT, ROCKETMQ), _LISTING, "The protocol has no request that lists them."),
+    Row(
+        (AMQP, MQTT, ROCKETMQ),
+        _LISTING,
+        "Nothing is revealed, because the protocol has no request that lists them.",
+    ),
     Row(
         (MQTT,),
         (
             "a service cannot describe other topics or groups",
             "a denied user cannot describe other topics or groups",
         ),
-        "The protocol has no request that describes them.",
+        "Nothing is revealed, because the protocol has no request that describes them.",
     ),
 )
 
