@@ -15,7 +15,7 @@ from broker.access.reauthorization import Reauthorizer
 from broker.access.rules import LOOKUP, PRODUCE, Resource
 from broker.access.shares import Shares
 from broker.api.connection import Connection, Socket, TenantUse
-from broker.api.requests import Login, Principal, TooManyConnections
+from broker.api.requests import ConnectionReplaced, Login, Principal, TooManyConnections
 from broker.settings import BrokerSettings
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock
@@ -46,6 +46,13 @@ class _Port:
     """By the client's host."""
     admitted: Shares[Connection] = field(default_factory=Shares)
     """By `Connection.account`."""
+    by_client: dict[tuple[str, ...], Connection] = field(default_factory=dict)
+    """The newest admitted connection with each `Connection.client_key`."""
+    refused_total: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.limit <= self.admitted.total
 
 
 class _Watch:
@@ -109,6 +116,10 @@ class ConnectionRegister:
         """Return for each protocol the number of connections that have logged in."""
         return {protocol: port.admitted.total for protocol, port in self._ports.items()}
 
+    def refusals(self) -> Mapping[str, int]:
+        """Return for each protocol how often a limit has refused a connection."""
+        return {protocol: port.refused_total for protocol, port in self._ports.items()}
+
     # --- opening
 
     def add(
@@ -147,16 +158,23 @@ class ConnectionRegister:
     def admit(self, connection: Connection, principal: Principal, tenant: str = "") -> None:
         """Count a connection that has logged in, and end its socket when its credentials end.
 
-        `tenant` is one in which the principal is known to have a permission. Raises
+        `tenant` is one in which the principal is known to have a permission. At a limit, the
+        connection replaces one with the same `client_key`, which may be half-open. Raises
         TooManyConnections, or the error that has ended the connection.
         """
         if connection.error is not None:
             raise connection.error
         port, tenant = self._ports[connection.protocol], principal.tenant or tenant
         account = tenant or f"/{principal.role}"  # no tenant's name has a slash
-        if tenant:
-            self._check_limit(tenant)
-        self._make_room(port, account)
+        if (earlier := port.by_client.get(connection.client_key)) and (
+            port.is_full or self._is_at_limit(tenant)
+        ):
+            self.end(earlier, ConnectionReplaced("another connection has the same client id"))
+        else:
+            self._check_limit(port, tenant)
+            self._make_room(port, account)
+        if connection.client_key:
+            port.by_client[connection.client_key] = connection
         port.logging_in.discard(connection.address.host, connection)
         port.admitted.add(account, connection)
         connection.account, connection.tenant = account, principal.tenant or connection.tenant
@@ -176,9 +194,10 @@ class ConnectionRegister:
 
     def _make_room(self, port: _Port, account: str) -> None:
         """At a full port, an account gets a connection of one that has at least two more."""
-        if not port.limit or port.admitted.total < port.limit:
+        if not port.is_full:
             return
         if port.admitted.count(account) + 1 >= port.admitted.most:
+            port.refused_total += 1
             raise TooManyConnections(f"{_port_is_full(port)}; use another broker, or raise it")
         error = TooManyConnections(
             f"{_port_is_full(port)}, and this tenant or user had more than its share; use another"
@@ -186,8 +205,13 @@ class ConnectionRegister:
         )
         self.end(port.admitted.of_largest(newest=True), error)
 
-    def _check_limit(self, tenant: str) -> None:
-        if 0 < (limit := self._tenant_limit(tenant)) <= self._per_tenant[tenant]:
+    def _is_at_limit(self, tenant: str) -> bool:
+        return bool(tenant) and 0 < self._tenant_limit(tenant) <= self._per_tenant[tenant]
+
+    def _check_limit(self, port: _Port, tenant: str) -> None:
+        if self._is_at_limit(tenant):
+            port.refused_total += 1
+            limit = self._tenant_limit(tenant)
             raise TooManyConnections(
                 f"limit of connections reached ({limit:,} per broker; max_connections of tenant"
                 f" {quote(tenant)}); close another connection, or ask the cluster's operator to"
@@ -210,7 +234,7 @@ class ConnectionRegister:
         if connection.error is not None:
             raise connection.error
         if (use := connection.uses.get(resource.tenant)) is None:
-            self._check_limit(resource.tenant)
+            self._check_limit(self._ports[connection.protocol], resource.tenant)
             use = self._begin_use(connection, resource.tenant)
         use.add_topic(resource.topic, publishes=operation == PRODUCE)
         return use
@@ -245,6 +269,8 @@ class ConnectionRegister:
         port.logging_in.discard(connection.address.host, connection)
         port.admitted.discard(connection.account, connection)
         self._by_id.pop(connection.id, None)
+        if port.by_client.get(connection.client_key) is connection:
+            del port.by_client[connection.client_key]
         for tenant in [*connection.uses]:
             self._end_use(connection, tenant, error)
         connection.socket = connection.login = None

@@ -85,6 +85,7 @@ class Connection:
         "account",
         "address",
         "client_id",
+        "client_key",
         "client_name",
         "client_version",
         "error",
@@ -114,6 +115,8 @@ class Connection:
         self.since_ms = since_ms
         self.is_encrypted = is_encrypted
         self.client_name = self.client_version = self.client_id = ""
+        self.client_key: tuple[str, ...] = ()
+        """Equal for the connections of one client, if its protocol allows it only one."""
         self.id = ""
         """Empty until the client has logged in."""
         self.login: Login | None = None

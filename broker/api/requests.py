@@ -61,6 +61,10 @@ class ClosedByAdministrator(CredentialsEnded):
     """An administrator has closed the connection. Its streams get the same grace period."""
 
 
+class ConnectionReplaced(ConnectionFailed):
+    """The client has connected again, and a limit left no room for both connections."""
+
+
 class TooManyConnections(ConnectionFailed):
     """A port or a tenant has reached its limit of connections at this broker."""
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 from enum import IntEnum
 
 from broker.api.refusal import own_code
-from broker.api.requests import ClosedByAdministrator, CredentialsEnded, TooManyConnections
+from broker.api.requests import (
+    ClosedByAdministrator,
+    ConnectionReplaced,
+    CredentialsEnded,
+    TooManyConnections,
+)
 from magnetar.errors import (
     BacklogQuotaExceeded,
     ConnectionFailed,
@@ -52,6 +57,8 @@ def reason_of(error: MagnetarError) -> Reason:
     match error:
         case ClosedByAdministrator():
             return Reason.ADMINISTRATIVE_ACTION
+        case ConnectionReplaced():
+            return Reason.SESSION_TAKEN_OVER
         case TooManyConnections():
             return Reason.QUOTA_EXCEEDED
         case CredentialsEnded():

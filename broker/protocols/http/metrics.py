@@ -31,6 +31,8 @@ BROKER_METRICS: Final = MetricTable(
             "producers": "Connected producers.",
             "consumers": "Connected consumers.",
             "connections{protocol}": "Connections of clients that have logged in, by protocol.",
+            "refused_connections_total{protocol}": "Connections that a port's or a tenant's limit"
+            " refused, by protocol.",
             "streams": "Open gRPC streams from clients.",
             "relays": "Streams forwarded to another broker because the client cannot reach it.",
             "topic_watchers": "Clients that watch for created and deleted topics.",
@@ -192,6 +194,7 @@ class BrokerMetrics(Collector):
             "tail_cache_bytes": broker.parts.cache.size_bytes,
             "tail_cache_entries": len(broker.parts.cache),
             "connections": broker.connections.counts(),
+            "refused_connections_total": broker.connections.refusals(),
             "relays": sum(one.relays for one in handlers),
             "streams": sum(one.streams for one in handlers),
             "gateway_requests_total": context.gateway.requests_total,

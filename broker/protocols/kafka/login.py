@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from broker.access.providers import WRONG_PASSWORD
 from broker.access.rules import Resource, namespace_resource
 from broker.api.request_limits import shortened
-from broker.api.requests import TooManyConnections
 from broker.protocols.credentials import password_header
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
@@ -90,7 +89,11 @@ class Login:
         return SaslHandshakeResponse(Code.NONE, MECHANISMS)
 
     async def authenticate(self, request: SaslAuthenticateRequest) -> SaslAuthenticateResponse:
-        """Do one round of a login, or of a renewal. A refusal sets `has_failed`."""
+        """Do one round of a login, or of a renewal. A refusal sets `has_failed`.
+
+        Raises TooManyConnections, so that the connection is closed without a response. Clients take
+        any error in the response for wrong credentials, and Java's does not retry.
+        """
         client, self.has_failed = self._client, True
         if not self._mechanism:
             return SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
@@ -103,7 +106,7 @@ class Login:
                 token = await self._verify(self._challenged, request.token)
         except UnicodeDecodeError:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, "not UTF-8")
-        except (Unauthorized, InvalidArgument, TooManyConnections) as error:
+        except (Unauthorized, InvalidArgument) as error:
             return SaslAuthenticateResponse(Code.SASL_AUTHENTICATION_FAILED, shortened(str(error)))
         self.has_failed = False
         if self._challenged is not None or (ends_ms := client.principal.ends_ms) is None:

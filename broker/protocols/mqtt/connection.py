@@ -63,6 +63,7 @@ class MqttConnection(asyncio.Protocol):
         self._websocket: WebSocket | None = None
         self._logging_in: asyncio.Task[None] | None = None
         self._link: MqttLink | None = None
+        self._ping_timer: asyncio.TimerHandle | None = None
         self._connack: Properties = {}
         self._max_packet_bytes = MAX_CONNECT_BYTES
         self._number = self._pending_bytes = self._taken_bytes = 0
@@ -124,6 +125,8 @@ class MqttConnection(asyncio.Protocol):
         if self._websocket is not None:
             self._websocket.close()
         self._transport.close()
+        if self._ping_timer is not None:
+            self._ping_timer.cancel()
         self._timer.cancel()
         self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, self.abort)
 
@@ -181,6 +184,20 @@ class MqttConnection(asyncio.Protocol):
         if must_wait != self._is_read_paused and not self.closed:
             self._is_read_paused, self._heard_s = must_wait, self._loop.time()
             self._transport.pause_reading() if must_wait else self._transport.resume_reading()
+        if self._is_read_paused and self._ping_timer is None:
+            self._start_ping_timer()
+
+    def _start_ping_timer(self) -> None:
+        if self._silence_s and self._is_accepted and not self.closed:
+            interval_s = self._silence_s / KEEP_ALIVE_FACTOR / 2
+            self._ping_timer = self._loop.call_later(interval_s, self._answer_unread_ping)
+
+    def _answer_unread_ping(self) -> None:
+        """A PINGREQ can wait behind throttled publishes until its client gives up."""
+        self._ping_timer = None
+        if self._is_read_paused:
+            self._send(Event(kind=Event.PINGRESP))
+            self._start_ping_timer()
 
     def _handle(self, first_byte: int, body: bytes) -> None:
         if self._link is None:
@@ -259,7 +276,7 @@ class MqttConnection(asyncio.Protocol):
 
     def _admit(self, client_id: str) -> None:
         entry, (principal, topic, _) = self._entry, self._login
-        entry.tenant = topic.tenant
+        entry.tenant, entry.client_key = topic.tenant, (principal.role, topic.full, client_id)
         entry.describe_client(client_id=client_id)
         self._broker.connections.admit(entry, principal, topic.tenant)
         self._traffic: TenantUse = principal.traffic(topic.full)

@@ -14,7 +14,12 @@ from broker.access.reauthorization import Ending
 from broker.access.rules import PRODUCE, Resource
 from broker.access.shares import Shares
 from broker.api.connection import MAX_TOPICS
-from broker.api.requests import ClosedByAdministrator, Principal, TooManyConnections
+from broker.api.requests import (
+    ClosedByAdministrator,
+    ConnectionReplaced,
+    Principal,
+    TooManyConnections,
+)
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 
@@ -124,3 +129,20 @@ def test_shares_know_their_largest_holder():
             largest = [one for one in model.values() if len(one) == shares.most]
             assert shares.of_largest(newest=True) in [one[-1] for one in largest]
             assert shares.of_largest(newest=False) in [one[0] for one in largest]
+
+
+def test_at_a_full_port_a_client_replaces_only_its_own_connection(register):
+    def log_in() -> Socket:
+        connection, socket = arrive(register)
+        connection.client_key = ("device",)
+        register.admit(connection, Principal("p", "tenant:a/app"))
+        return socket
+
+    stale = log_in()
+    others = fill(register, "a")
+
+    log_in()
+
+    assert isinstance(stale.outcome, ConnectionReplaced)
+    assert not any(one.outcome for one in others)
+    assert (register.counts()["pulsar"], register.refusals()["pulsar"]) == (LIMIT, 1)

@@ -21,6 +21,7 @@ from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationBasic, __version__
 from magnetar.cli.app import app as cli
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, Unauthorized
+from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.wire import broker_pb2
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
 from tests.broker.protocols.amqp import raw as amqp
@@ -328,11 +329,17 @@ async def limit_shop(it, connections: int) -> None:
     await until(lambda: it.far.broker.tenant_limits.of("shop").max_connections == connections)
 
 
-async def test_a_tenants_limit_counts_all_protocols(it):
+async def test_a_tenants_limit_counts_all_protocols(it, caplog, monkeypatch):
+    caplog.set_level("INFO", "broker.protocols.kafka")
+    monkeypatch.setattr("broker.protocols.kafka.connection._closings", LogThrottle())
     await limit_shop(it, 1)
     refusals = (Refused, pulsar.Refused, amqp.Closed, mqtt.Closed, rocketmq.Refused)
     async with by_mqtt(it.far):
-        for connect in CLIENTS.values():
+        with pytest.raises(ConnectionError):
+            async with by_kafka(it.far):
+                pass
+        assert "1 per broker; max_connections of tenant shop" in caplog.text
+        for connect in (one for one in CLIENTS.values() if one is not by_kafka):
             with pytest.raises(refusals, match="1 per broker; max_connections of tenant shop"):
                 async with connect(it.far):
                     pass
