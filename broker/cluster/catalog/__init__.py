@@ -1,6 +1,7 @@
 """Creates, lists, watches and deletes topics.
 
 - `topic_catalog`: creates and lists topics, and adds partitions.
+- `topic_counts`: checks the limits on the number of topics.
 - `internal_topic_rules`: keeps internal topics out of lists, and refuses changes to them.
 - `topic_lifecycle`: terminates, truncates and deletes a topic on the broker that owns it.
 - `topic_deletion`: runs the steps of a deletion, and resumes interrupted deletions.

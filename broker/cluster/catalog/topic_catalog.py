@@ -10,15 +10,15 @@ notified after each change.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from typing import Final
-from weakref import WeakValueDictionary
 
 from broker.api.internal_topics import may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
+from broker.cluster.catalog.topic_counts import TopicCounts
 from broker.cluster.catalog.topic_pattern import TopicPattern
 from magnetar.errors import (
     AlreadyExists,
@@ -54,6 +54,21 @@ PARTITION_MARK: Final = "-partition-"
 _log = logging.getLogger(__name__)
 
 
+def _above_tenant_limit(name: TopicName, limit: int, used: int) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name.full} would exceed the limit of tenant {name.tenant} on topics and partitions: it"
+        f" has {used:,} of {limit:,} (limit max_topics); delete topics, or ask an operator to raise"
+        " the limit"
+    )
+
+
+def _above_limit(name: TopicName, limit: int, _used: int) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name.full} would exceed its namespace's limit on topics and partitions ({limit:,};"
+        " policy max_topics_per_namespace); delete topics or raise the limit"
+    )
+
+
 class TopicCatalog:
     """The topics of the cluster. Every method may raise MetadataError.
 
@@ -78,7 +93,7 @@ class TopicCatalog:
         self._store = store
         self._resolver = resolver
         self._clock = clock
-        self._creating: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        self._counts = TopicCounts(clock)
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
         """Return the topic's record, creating a missing topic if the namespace's policy allows.
@@ -197,10 +212,28 @@ class TopicCatalog:
         coordinate this check, so concurrent requests to different brokers can exceed the limit.
         The topics of coordinators do not count.
         """
-        async with (
-            self._within_tenant_limit(name, partitions),
-            self._within_namespace_limit(name, partitions, unrecorded),
-        ):
+        tenant, namespace, size = name.tenant, name.namespace, max(partitions, 1)
+
+        async def in_tenant() -> tuple[int, int]:
+            sizes = await self._sizes_in_tenant(tenant)
+            return sum(sizes.values()) + self._memory_topics(tenant), size - sizes.get(name.full, 0)
+
+        async def in_namespace() -> tuple[int, int]:
+            sizes = await self._sizes(tenant, namespace)
+            return sum(sizes.values()) + unrecorded(name), size - sizes.get(name.full, 0)
+
+        async with contextlib.AsyncExitStack() as stack:
+            if (limit := self._limits_of(tenant).max_topics) and not stores_state(name):
+                refusal = partial(_above_tenant_limit, name, limit)
+                await stack.enter_async_context(
+                    self._counts.admitting(tenant, limit, size, in_tenant, refusal)
+                )
+            limit = await self._resolver.max_topics(tenant, namespace)
+            if limit > 0 and not stores_state(name):
+                scope, refusal = f"{tenant}/{namespace}", partial(_above_limit, name, limit)
+                await stack.enter_async_context(
+                    self._counts.admitting(scope, limit, size, in_namespace, refusal)
+                )
             yield
 
     async def count_of_tenant(self, tenant: str) -> int:
@@ -208,55 +241,17 @@ class TopicCatalog:
         return sum((await self._sizes_in_tenant(tenant)).values()) + self._memory_topics(tenant)
 
     async def _sizes_in_tenant(self, tenant: str) -> dict[str, int]:
+        sizes: dict[str, int] = {}
+        for namespace in await NamespaceRepository(self._store).list(tenant):
+            sizes |= await self._sizes(tenant, namespace)
+        return sizes
+
+    async def _sizes(self, tenant: str, namespace: str) -> dict[str, int]:
         return {
             topic: max(count, 1)
-            for namespace in await NamespaceRepository(self._store).list(tenant)
             for topic, count in (await self.partitions_by_topic(tenant, namespace)).items()
             if not (may_be_internal(topic) and stores_state(TopicName.parse(topic)))
         }
-
-    @contextlib.asynccontextmanager
-    async def _within_tenant_limit(self, name: TopicName, partitions: int) -> AsyncIterator[None]:
-        limit = self._limits_of(name.tenant).max_topics
-        if not limit or stores_state(name):
-            yield
-            return
-        async with self._creating.setdefault((name.tenant, ""), asyncio.Lock()):
-            sizes = await self._sizes_in_tenant(name.tenant)
-            used = sum(sizes.values()) + self._memory_topics(name.tenant)
-            more = max(partitions, 1) - sizes.get(name.full, 0)
-            if more > 0 and used + more > limit:
-                raise InvalidArgument(
-                    f"{name.full} would exceed the limit of tenant {name.tenant} on topics and"
-                    f" partitions: it has {used:,} of {limit:,} (limit max_topics); delete topics,"
-                    " or ask an operator to raise the limit"
-                )
-            yield
-
-    @contextlib.asynccontextmanager
-    async def _within_namespace_limit(
-        self, name: TopicName, partitions: int, unrecorded: Callable[[TopicName], int]
-    ) -> AsyncIterator[None]:
-        limit = await self._resolver.max_topics(name.tenant, name.namespace)
-        if limit <= 0 or stores_state(name):
-            yield
-            return
-        async with self._creating.setdefault((name.tenant, name.namespace), asyncio.Lock()):
-            found = await self.partitions_by_topic(name.tenant, name.namespace)
-            sizes = {
-                topic: max(count, 1)
-                for topic, count in found.items()
-                if not (may_be_internal(topic) and stores_state(TopicName.parse(topic)))
-            }
-            used = sum(sizes.values()) + unrecorded(name)
-            more = max(partitions, 1) - sizes.get(name.full, 0)
-            if more > 0 and used + more > limit:
-                raise InvalidArgument(
-                    f"{name.full} would exceed its namespace's limit on topics and partitions"
-                    f" ({limit:,}; policy max_topics_per_namespace); delete topics or raise the"
-                    " limit"
-                )
-            yield
 
     async def close_partitions(self, name: TopicName) -> list[TopicName]:
         """Mark a partitioned topic as being deleted, so that no more partitions are created.

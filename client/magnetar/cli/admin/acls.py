@@ -62,6 +62,7 @@ def create(
     acls = [Acl(principal, x.strip(), resource_type, name, *rest) for x in operations.split(",")]
     with administration(url) as admin:
         admin.acls.create(namespace, acls)
+    typer.echo(f"created ACLs: {len(acls)}")
 
 
 @app.command("list")

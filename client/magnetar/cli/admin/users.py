@@ -182,7 +182,7 @@ def create_key(
     file: Annotated[
         Path | None,
         typer.Option(
-            "--secret-key-file",
+            "--new-secret-file",
             metavar="FILE",
             help="File with the secret key of --access-key. Default: a prompt, or stdin.",
         ),
@@ -196,7 +196,7 @@ def create_key(
     """
     tenant = _owner(tenant, cluster)
     if file and not access_key:
-        raise InvalidArgument("--secret-key-file needs --access-key")
+        raise InvalidArgument("--new-secret-file needs --access-key")
     secret = _password(file) if access_key else ""
     with administration(url) as admin:
         made = admin.users.create_access_key(
