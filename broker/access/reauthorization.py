@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -62,6 +63,10 @@ class Reauthorizer:
         The second check catches a grant that was revoked while the session was opening.
         """
         self._changed = False
+        self._next_end_ms = math.inf
+        """No credentials of an open session expire before this time."""
+        self._prune_at = BATCH_SIZE
+        """The length of `_open` at which its closed sessions are removed."""
         access.on_change(self._mark_changed)
 
     def add(
@@ -74,6 +79,7 @@ class Reauthorizer:
             self._new.append(_Authorization(principal, operation, resource, session))
             if principal.login is not None:
                 principal.login.on_end.append(session.end)
+                principal.login.on_renewed = self._note_end
 
     async def during(
         self,
@@ -138,20 +144,32 @@ class Reauthorizer:
             await yield_to_loop()
 
     async def reauthorize(self) -> None:
-        """End the sessions that are no longer authorized."""
+        """End the sessions that are no longer authorized. Idle sessions cost nothing."""
         new, self._new = self._new, []
         first_new = len(self._open)
         self._open += new
         changed, self._changed = self._changed, False
         now_ms = self._clock.wall_ms()
-        for number, one in enumerate(self._open):
+        visits_all = changed or self._next_end_ms <= now_ms or len(self._open) >= self._prune_at
+        if visits_all:
+            self._next_end_ms = math.inf
+        first = 0 if visits_all else first_new
+        for number, one in enumerate(self._open[first:], first):
             ends_ms = one.principal.current.ends_ms
             due = changed or number >= first_new or (ends_ms is not None and ends_ms <= now_ms)
             if due and not one.session.closed:
                 await self._check(one)
+            if not one.session.closed:
+                self._note_end(one.principal.current)
             if number % BATCH_SIZE == BATCH_SIZE - 1:
                 await yield_to_loop()
-        self._open = [one for one in self._open if not one.session.closed]
+        if visits_all:
+            self._open = [one for one in self._open if not one.session.closed]
+            self._prune_at = 2 * len(self._open) + BATCH_SIZE
+
+    def _note_end(self, principal: Principal) -> None:
+        if principal.ends_ms is not None and principal.ends_ms < self._next_end_ms:
+            self._next_end_ms = principal.ends_ms
 
     async def _check(self, one: _Authorization) -> None:
         checked = one.principal.current

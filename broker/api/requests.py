@@ -81,6 +81,13 @@ class Login:
 
     The callback is set only while this broker relays the client's stream to the owner.
     """
+    on_renewed: Callable[[Principal], None] | None = None
+
+    def renew(self, principal: Principal) -> None:
+        """Replace the credentials."""
+        self.principal = principal
+        if self.on_renewed is not None:
+            self.on_renewed(principal)
 
     def end(self, error: CredentialsEnded) -> None:
         self.ended = True

@@ -70,9 +70,9 @@ class ConnectionCredentials:
             raise Unauthorized("the new credentials have other roles; connect again")
         self.principal = found
         for login in self._logins.values():
-            login.principal = found
+            login.renew(found)
         if self.connection.login is not None:
-            self.connection.login.principal = found
+            self.connection.login.renew(found)
 
     async def admit(self, namespace: Resource | None = None) -> None:
         """Finish the first login. Raises TooManyConnections.

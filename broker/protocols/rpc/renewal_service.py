@@ -111,7 +111,7 @@ class RenewalService:
             elif reason := _refusal(login, caller):
                 reply.refused[stream_id] = reason
             else:
-                login.principal = replace(caller, peer=login.principal.peer)
+                login.renew(replace(caller, peer=login.principal.peer))
                 relayed[stream_id] = login
         await asyncio.gather(
             *(
