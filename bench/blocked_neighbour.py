@@ -35,7 +35,7 @@ PAYLOAD: Final = b"x" * 100_000
 WINDOW: Final = 20
 """The messages that a publisher sends without waiting, if its protocol allows that."""
 LIMIT_BYTES_PER_S: Final = 1_000
-PAIRS: Final = 2
+PAIRS: Final = 5
 SECONDS: Final = 2
 SETTLE_S: Final = 0.7
 QUIET_TOPIC: Final = "quiet/n/t"
