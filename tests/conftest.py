@@ -17,6 +17,8 @@ import pytest
 import typer.testing
 from hypothesis import settings
 
+from magnetar.authentication import VARIABLES
+
 pytest_plugins = ["tests.programs"]
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -56,6 +58,17 @@ def _no_log_handler_outlives_its_test() -> Iterator[None]:
     for handler in [*root.handlers]:
         if type(handler) is logging.StreamHandler and handler not in before:
             root.removeHandler(handler)
+
+
+@pytest.fixture(autouse=True)
+def _no_credentials_outlive_their_test() -> Iterator[None]:
+    """A command that runs in this process copies its credentials into the environment."""
+    before = {name: os.environ.get(name) for name in VARIABLES}
+    yield
+    for name, value in before.items():
+        os.environ.pop(name, None)
+        if value is not None:
+            os.environ[name] = value
 
 
 @pytest.fixture

@@ -46,11 +46,12 @@ async def until(condition):
 
 
 def admitted(*nodes, role="app"):
+    """Return the open streams of a role. An idle connection is checked too, but has no tenant."""
     return [
         one
         for node in nodes
         for one in (*node.broker.parts.reauthorizer._open, *node.broker.parts.reauthorizer._new)
-        if not one.session.closed and one.principal.role == role
+        if not one.session.closed and one.principal.role == role and one.resource.tenant
     ]
 
 

@@ -116,7 +116,7 @@ def set_limits(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Limit a whole tenant's rates, storage, topics, connections or users.
+    """Limit a whole tenant's rates, storage and counts.
 
     `magnetar admin tenants limits` lists the names.
 

@@ -94,7 +94,7 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a user's groups, mechanisms, rotation and access keys."""
+    """Show a user's groups and credentials, without secrets."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         user = admin.users.get(name, tenant=tenant)
@@ -266,8 +266,9 @@ def import_users(
     ] = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Import an export, a users file, or Mosquitto's or RabbitMQ's.
+    """Import users from a file.
 
+    It may be an export, a users file, Mosquitto's password file or RabbitMQ's definitions.
     Without --overwrite, existing users are not changed. If a user is invalid, the others are
     imported, and the command fails.
     """
