@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from typing import NamedTuple
 
@@ -58,15 +58,19 @@ async def told(waiting: Awaitable, kind: type[Exception]) -> str:
 async def by_grpc(node):
     """A bare producer stream, because the SDK would open it again."""
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
-        call = channel.stream_stream("/magnetar.v1.Broker/Produce")(
-            metadata=[("authorization", password_header("shop/alice", PASSWORD))]
-        )
+        opening = broker_pb2.OpenProducer(topic=ORDERS, relay=True)
+        for _ in range(20):
+            call = channel.stream_stream("/magnetar.v1.Broker/Produce")(
+                metadata=[("authorization", password_header("shop/alice", PASSWORD))]
+            )
+            # gRPC fails the write, and drops the reply, if a refusal ends the call very early.
+            with suppress(grpc.aio.AioRpcError):
+                await call.write(broker_pb2.ProduceRequest(open=opening).SerializeToString())
+                break
 
         async def error() -> str:
             return broker_pb2.ProduceReply.FromString(await call.read()).error.message
 
-        opening = broker_pb2.OpenProducer(topic=ORDERS, relay=True)
-        await call.write(broker_pb2.ProduceRequest(open=opening).SerializeToString())
         if problem := await error():
             raise Refused(problem)
         yield Connected(None, error)
