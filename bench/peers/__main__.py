@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,9 +22,11 @@ from demo.processes import ProcessFailed
 SERVERS: Final[dict[str, Callable[[Path], AbstractContextManager[list[System]]]]] = {
     "magnetar": magnetar.running,
     "last-release": magnetar.running_last_release,
-    "pulsar-client": magnetar.running_for_pulsar_client,
-    "rabbitmq-client": magnetar.running_for_rabbitmq_client,
-    "kafka-client": magnetar.running_for_kafka_client,
+    "pulsar-client": partial(magnetar.running, client="pulsar"),
+    "last-release-pulsar-client": partial(magnetar.running_last_release, client="pulsar"),
+    "rabbitmq-client": partial(magnetar.running, client="rabbitmq"),
+    "kafka-client": partial(magnetar.running, client="kafka"),
+    "last-release-kafka-client": partial(magnetar.running_last_release, client="kafka"),
     "kafka": kafka.running,
     "pulsar": pulsar.running,
     "rabbitmq": rabbitmq.running,

@@ -1,6 +1,7 @@
 """Formats the runs of a comparison as JSON, Markdown tables and an SVG chart.
 
-The first system is the one that the others are compared with.
+The first system is the one that the others are compared with. Each port is also compared with the
+same port of the last release.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from statistics import median
 from typing import Any, Final
 
 from bench.peers.servers import System
+from bench.peers.servers.magnetar import LAST_RELEASE, WITH_CLIENT
 from bench.peers.workloads import WORKLOADS
 from bench.report import machine
 
@@ -26,7 +28,13 @@ FIGURES: Final = {
     "written_bytes": "Bytes written to files per message",
     "server_memory_mb": "Resident memory of the servers, in MB",
 }
-LABEL_WIDTH: Final = 156
+RELEASE_FIGURES: Final = {
+    "server_cpu_us": "servers' CPU",
+    "messages_per_s": "rate",
+    "p50_ms": "p50",
+    "p99_ms": "p99",
+}
+LABEL_WIDTH: Final = 190
 PANEL_WIDTH: Final = LABEL_WIDTH + 186
 BAR_HEIGHT: Final = 17
 
@@ -53,9 +61,9 @@ def median_of(results: Results, workload: str, system: str, figure: str) -> floa
     return median(values) if values else None
 
 
-def ratio(results: Results, workload: str, other: str, figure: str) -> float | None:
-    """Return the median, over the rounds, of the first system's figure divided by the other's."""
-    ours = by_round(results, workload, next(iter(results["systems"])), figure)
+def ratio(results: Results, workload: str, system: str, other: str, figure: str) -> float | None:
+    """Return the median, over the rounds, of a system's figure divided by the other's."""
+    ours = by_round(results, workload, system, figure)
     theirs = by_round(results, workload, other, figure)
     ratios = [value / theirs[number] for number, value in ours.items() if theirs.get(number)]
     return median(ratios) if ratios else None
@@ -76,15 +84,32 @@ def table(results: Results, figure: str) -> str:
         cells = []
         for system in (first, *others):
             value = median_of(results, workload, system, figure)
-            share = None if system == first else ratio(results, workload, system, figure)
+            share = None if system == first else ratio(results, workload, first, system, figure)
             shown = "–" if value is None else _number(value)
             cells.append(shown if share is None else f"{shown} ({share:.2f})")
         lines.append(f"| {WORKLOADS[workload].title} | {' | '.join(cells)} |")
     return "\n".join(lines)
 
 
+def release_table(results: Results) -> str:
+    """Return a table of each port's ratios to the last release, or "" if none ran in both."""
+    lines = []
+    for workload in dict.fromkeys(run["workload"] for run in results["runs"]):
+        for suffix in WITH_CLIENT.values():
+            ours, released = f"Magnetar{suffix}", f"Magnetar {LAST_RELEASE[0]}{suffix}"
+            shares = [ratio(results, workload, ours, released, one) for one in RELEASE_FIGURES]
+            if any(shares):
+                cells = " | ".join("–" if one is None else f"{one:.2f}" for one in shares)
+                lines.append(f"| {WORKLOADS[workload].title} | {ours} | {cells} |")
+    head = f"| workload | system | {' | '.join(RELEASE_FIGURES.values())} |"
+    rule = "|---|---" + "|--:" * len(RELEASE_FIGURES) + "|"
+    return "\n".join([head, rule, *lines]) if lines else ""
+
+
 def as_markdown(results: Results) -> str:
-    return "\n".join(f"\n{title}\n\n{table(results, figure)}" for figure, title in FIGURES.items())
+    tables = {title: table(results, figure) for figure, title in FIGURES.items()}
+    tables["Ratios to the same port of the last release"] = release_table(results)
+    return "\n".join(f"\n{title}\n\n{text}" for title, text in tables.items() if text)
 
 
 def chart(results: Results) -> str:

@@ -63,3 +63,26 @@ def test_a_ratio_is_the_median_of_the_rounds_in_which_both_systems_ran(tmp_path)
     assert "| publish 1 KB | 350 | 100 (3.00) |" in report.table(results, "messages_per_s")
     assert json.loads((tmp_path / "peers.json").read_text()) == results
     assert "350" in ElementTree.parse(tmp_path / "peers.svg").getroot().itertext()
+
+
+def test_each_port_is_compared_with_the_same_port_of_the_last_release():
+    released = f"Magnetar {report.LAST_RELEASE[0]}"
+    cpu_us = {
+        "Magnetar": [10, 30, 20],
+        released: [100, 100, 50],
+        "Magnetar with Kafka's client": [60, 60, 60],
+        f"{released} with Kafka's client": [120, 100, 300],
+        "Magnetar with Pulsar's client": [70, 70, 70],
+    }
+    runs = [
+        {"round": number, "workload": "publish", "system": system, "server_cpu_us": value}
+        for system, values in cpu_us.items()
+        for number, value in enumerate(values)
+    ]
+
+    text = report.as_markdown({"systems": dict.fromkeys(cpu_us, "1"), "runs": runs})
+
+    assert text.splitlines()[-2:] == [
+        "| publish 1 KB | Magnetar | 0.30 | – | – | – |",
+        "| publish 1 KB | Magnetar with Kafka's client | 0.50 | – | – | – |",
+    ]

@@ -18,37 +18,28 @@ from magnetar import __version__, sync
 from magnetar.cli.server_packages import SERVER_PACKAGES
 
 LAST_RELEASE: Final = ("0.3.0", "946a2738")
+WITH_CLIENT: Final = {
+    "magnetar": "",
+    "kafka": " with Kafka's client",
+    "pulsar": " with Pulsar's client",
+    "rabbitmq": " with RabbitMQ's client",
+}
+"""The end of a system's name, for each client."""
 _PACKAGES: Final = ("client", *SERVER_PACKAGES)
 
 
 @contextmanager
-def running(folder: Path) -> Iterator[list[System]]:
-    with _cluster(folder, "Magnetar", __version__, {}) as system:
+def running(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
+    """Run this tree's servers for the SDK, or for the client that a peer is measured with."""
+    with _cluster(folder, f"Magnetar{WITH_CLIENT[client]}", __version__, {}, client) as system:
+        if client == "rabbitmq":
+            queue = partial(quorum_queue, system.address)
+            system = replace(system, topic=queue, has_partitions=False)
         yield [system]
 
 
 @contextmanager
-def running_for_pulsar_client(folder: Path) -> Iterator[list[System]]:
-    """Run this tree's servers for the client that Pulsar is measured with."""
-    with _cluster(folder, "Magnetar with Pulsar's client", __version__, {}, "pulsar") as system:
-        yield [system]
-
-
-@contextmanager
-def running_for_kafka_client(folder: Path) -> Iterator[list[System]]:
-    with _cluster(folder, "Magnetar with Kafka's client", __version__, {}, "kafka") as system:
-        yield [system]
-
-
-@contextmanager
-def running_for_rabbitmq_client(folder: Path) -> Iterator[list[System]]:
-    with _cluster(folder, "Magnetar with RabbitMQ's client", __version__, {}, "rabbitmq") as system:
-        queue = partial(quorum_queue, system.address)
-        yield [replace(system, topic=queue, has_partitions=False)]
-
-
-@contextmanager
-def running_last_release(folder: Path) -> Iterator[list[System]]:
+def running_last_release(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
     """Run the servers and the SDK of the last release, which git provides."""
     (version, revision), tree, archive = LAST_RELEASE, folder / "tree", folder / "tree.tar"
     tree.mkdir()
@@ -59,13 +50,14 @@ def running_last_release(folder: Path) -> Iterator[list[System]]:
         "PYTHONSAFEPATH": "1",  # or the current folder would come first
         "PYTHONDONTWRITEBYTECODE": "",
     }
-    with _cluster(folder, f"Magnetar {version}", version, variables) as system:
+    name = f"Magnetar {version}{WITH_CLIENT[client]}"
+    with _cluster(folder, name, version, variables, client) as system:
         yield [system]
 
 
 @contextmanager
 def _cluster(
-    folder: Path, name: str, version: str, variables: Mapping[str, str], kind: str = "magnetar"
+    folder: Path, name: str, version: str, variables: Mapping[str, str], kind: str
 ) -> Iterator[System]:
     with ExitStack() as stack:
         zookeeper = start_zookeeper(stack, folder)
