@@ -1,7 +1,8 @@
 """The bookie's append-only log, with group commit and no commit delay.
 
 While one commit is being synced, the next one collects records. So groups grow with the latency of
-the disk, and a record never waits on an idle disk.
+the disk, and a record never waits on an idle disk. A commit takes two callbacks of the event loop:
+one hands it to the disk, and one reports its outcome.
 
 Each commit header stores the *durable mark*: the position up to which the log was already synced.
 Replay uses it to tell corruption from a write that a crash interrupted. The last commit has no
@@ -19,7 +20,8 @@ import contextlib
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from functools import partial
+from typing import NamedTuple, Protocol
 
 from bookie.limits import BookieLimits
 from bookie.log_files import LogFiles
@@ -142,8 +144,17 @@ class LogOwner(Protocol):
         """
 
 
+class _Commit(NamedTuple):
+    """An encoded commit. `start` and `end` are its offsets in the active file."""
+
+    records: list[LogRecord]
+    parts: list[Buffer]
+    start: int
+    end: int
+
+
 class Log:
-    """Appends records in order, from a single task."""
+    """Appends records in order, with one commit in progress at a time."""
 
     def __init__(
         self,
@@ -165,9 +176,15 @@ class Log:
         self._mark = mark
         self._mark_pinned = True
         self._waiting: deque[LogRecord] = deque()
-        self._wake = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._busy = True
+        """Whether no commit may be scheduled: one is under way, or the log is not running."""
         self._stopping = False
-        self._task: asyncio.Task[None] | None = None
+        self._ended = asyncio.Event()
+        self._ended.set()
+        self._rolling: asyncio.Task[None] | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._began_s = self._committed_s = 0.0
         self._file: AppendFile | None = None
         self._file_id = FileId(0)
         self._nonce = 0
@@ -211,107 +228,143 @@ class Log:
         """
         self._mark_pinned = False
         await self._write([])
-        self._task = asyncio.create_task(self._run(), name="bookie log")
+        self._ended.clear()
+        self._continue()
 
     def append(self, record: LogRecord) -> None:
         """Queue a record for the next commit, whose outcome is reported to the `LogOwner`."""
         self._waiting.append(record)
-        self._wake.set()
-
-    async def stop(self) -> None:
-        """Commit all queued records, mark them durable and stop."""
-        self._stopping = True
-        self._wake.set()
-        if self._task is not None:
-            await self._task
-
-    def kill(self) -> None:
-        """Stop as in a crash, without further writes or callbacks."""
-        if self._task is not None:
-            self._task.cancel()
-
-    # the task
-
-    async def _run(self) -> None:
-        try:
-            while True:
-                if self._waiting:
-                    await self._commit()
-                elif self._stopping:
-                    await self._write([])
-                    return
-                elif self._marked:
-                    self._wake.clear()
-                    await self._wake.wait()
-                else:
-                    await self._mark_when_idle()
-        except DiskFull:
-            return  # only the final mark found no space: everything accepted is durable
-        except Exception as error:
-            # After any error the outcome of pending records is unknown, so never continue.
-            self._owner.log_failed(error)
-
-    async def _mark_when_idle(self) -> None:
-        """Wait briefly for new records, and write an empty commit if none arrive.
-
-        The header of the empty commit records that the previous commit was synced.
-        """
-        self._wake.clear()
-        # A plain timer, since this runs between any two commits: asyncio.timeout costs far more.
-        idle = asyncio.get_running_loop().call_later(self._limits.idle_mark_s, self._wake.set)
-        try:
-            await self._wake.wait()
-        finally:
-            idle.cancel()
-        if self._waiting or self._stopping:
-            return
-        self._marked = True  # also on a full disk, where trying again would gain nothing
-        try:
-            await self._write([])
-        except DiskFull:
-            return
-        self._owner.committed([], self._mark)
-
-    async def _commit(self) -> None:
-        batch = self._take()
-        started = self._clock.monotonic_s()
-        try:
-            await self._roll_if_due()
-            written = await self._write_what_fits(batch)
-        except DiskFull:
-            self._owner.dropped([record for record in batch if record.stage == PENDING])
-            return
-        self._marked = False
-        self.commits += 1
-        self.commit_seconds.observe(self._clock.monotonic_s() - started)
-        self._owner.committed(written, self._mark)
+        if not self._busy:
+            self._continue()
 
     def roll_soon(self) -> None:
         """Start a new file with the next commit, so that the current file can be compacted."""
         self._roll_wanted = True
 
-    async def _roll_if_due(self) -> None:
-        if self._file is None:
-            await self._roll()
+    async def stop(self) -> None:
+        """Commit all queued records, mark them durable and stop."""
+        self._stopping = True
+        if not self._busy:
+            self._continue()
+        await self._ended.wait()
+
+    def kill(self) -> None:
+        """Stop as in a crash, without further writes or callbacks."""
+        self._busy = True
+        self._ended.set()
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        if self._rolling is not None:
+            self._rolling.cancel()
+
+    # the steps of a commit
+
+    def _step(self, step: Callable[..., None], *arguments: object) -> None:
+        """Run a step, unless the log has ended. Every callback of the log starts here."""
+        if self._ended.is_set():
+            return
+        try:
+            step(*arguments)
+        except Exception as error:
+            # After any error the outcome of pending records is unknown, so never continue.
+            self.kill()
+            self._owner.log_failed(error)
+
+    def _continue(self) -> None:
+        """Schedule the next commit, which takes all that arrives in this turn, or become idle."""
+        if self._waiting or self._stopping:
+            self._busy = True
+            self._loop.call_soon(self._step, self._commit_waiting)
+            return
+        self._busy = False
+        if not self._marked and self._idle_timer is None:
+            self._check_idle_in(self._limits.idle_mark_s)
+
+    def _commit_waiting(self) -> None:
+        assert self._file is not None
+        self._began_s = self._clock.monotonic_s()
+        if not self._waiting:
+            last = self._encode([])
+            self._file.start_append(last.parts, partial(self._step, self._finish, last))
         elif self._roll_wanted or self._file.size_bytes >= self._limits.file_bytes:
             self._roll_wanted = False
-            with contextlib.suppress(DiskFull):  # the old file is used while it has space
-                await self._roll()
+            self._rolling = self._loop.create_task(self._roll(), name="bookie log roll")
+            self._rolling.add_done_callback(partial(self._step, self._rolled))
+        else:
+            self._commit(self._take())
 
-    async def _write_what_fits(self, batch: list[LogRecord]) -> list[LogRecord]:
-        """Write the batch and return the written records.
+    def _rolled(self, rolling: asyncio.Task[None]) -> None:
+        self._rolling = None
+        if rolling.cancelled():
+            self.kill()
+            return
+        with contextlib.suppress(DiskFull):  # the old file is used while it has space
+            rolling.result()
+        self._commit(self._take())
 
-        If the disk is full, discard the records with producers' messages and write the rest. The
-        remaining records are small, and they include ledger deletions, which free space.
+    def _commit(self, batch: list[LogRecord]) -> None:
+        assert self._file is not None
+        commit = self._encode(batch)
+        self._file.start_append(commit.parts, partial(self._step, self._synced, batch, commit))
+
+    def _synced(self, batch: list[LogRecord], commit: _Commit, error: BaseException | None) -> None:
+        if isinstance(error, DiskFull):
+            self._commit_what_fits(batch)
+            return
+        if error is not None:
+            raise error
+        self._advance(commit)
+        if batch:
+            self._marked = False
+            self.commits += 1
+            self._committed_s = self._clock.monotonic_s()
+            self.commit_seconds.observe(self._committed_s - self._began_s)
+        self._owner.committed(commit.records, self._mark)
+        self._continue()
+
+    def _commit_what_fits(self, batch: list[LogRecord]) -> None:
+        """Handle a full disk: discard the records with producers' messages, and write the rest.
+
+        The remaining records are small, and they include ledger deletions, which free space.
         """
-        try:
-            return await self._write(batch)
-        except DiskFull:
-            messages = [record for record in batch if record.is_message]
-            if not messages or len(messages) == len(batch):
-                raise
-            self._owner.dropped(messages)
-            return await self._write([record for record in batch if not record.is_message])
+        rest = [record for record in batch if not record.is_message]
+        if 0 < len(rest) < len(batch):
+            self._owner.dropped([record for record in batch if record.is_message])
+            self._commit(rest)
+            return
+        if batch:
+            self._owner.dropped(batch)
+        self._continue()
+
+    def _finish(self, last: _Commit, error: BaseException | None) -> None:
+        """End the log after its last, empty commit. Without space for it, no record is lost."""
+        if error is None:
+            self._advance(last)
+        elif not isinstance(error, DiskFull):
+            raise error
+        self.kill()
+
+    def _check_idle_in(self, delay_s: float) -> None:
+        self._idle_timer = self._loop.call_later(
+            delay_s, self._step, self._mark_if_idle, self.commits
+        )
+
+    def _mark_if_idle(self, commits_then: int) -> None:
+        """Write an empty commit, whose header records that the previous commit was synced.
+
+        Commits leave the timer running, because a new timer for each would be too expensive. If
+        there were any, it is set again for the rest of the idle time.
+        """
+        self._idle_timer = None
+        if self._busy:
+            return
+        if self.commits != commits_then:
+            idle_s = self._clock.monotonic_s() - self._committed_s
+            self._check_idle_in(max(self._limits.idle_mark_s - idle_s, 0))
+            return
+        self._marked = True  # also on a full disk, where trying again would gain nothing
+        self._busy = True
+        self._commit([])
 
     def _take(self) -> list[LogRecord]:
         batch: list[LogRecord] = []
@@ -336,8 +389,15 @@ class Log:
         self._file, self._file_id = file, file_id
         self._nonce = self._random.getrandbits(64)
 
-    async def _write(self, batch: list[LogRecord]) -> list[LogRecord]:
-        """Write one commit with a single append, and return the records that it contains."""
+    async def _write(self, batch: list[LogRecord]) -> None:
+        """Write one commit at startup, without reporting it to the owner."""
+        assert self._file is not None
+        commit = self._encode(batch)
+        await self._file.append_and_sync(commit.parts)
+        self._advance(commit)
+
+    def _encode(self, batch: list[LogRecord]) -> _Commit:
+        """Encode the commit that comes next in the active file, and assign its records' offsets."""
         assert self._file is not None
         parts: list[Buffer] = []
         start = self._file.size_bytes
@@ -367,13 +427,15 @@ class Log:
                 self._mark,
             )
         )
-        await self._file.append_and_sync(parts)
+        return _Commit(records, parts, start, offset)
+
+    def _advance(self, commit: _Commit) -> None:
+        """Move the end of the log past a commit that is synced."""
         self._sequence += 1
-        self.written_bytes += offset - start
+        self.written_bytes += commit.end - commit.start
         if not self._mark_pinned:
-            assert self._mark <= (self._file_id, offset), "the durable mark went back"
-            self._mark = LogPosition(self._file_id, offset)
-        return records
+            assert self._mark <= (self._file_id, commit.end), "the durable mark went back"
+            self._mark = LogPosition(self._file_id, commit.end)
 
 
 def files_record(files: LogFiles) -> LogRecord:

@@ -31,6 +31,7 @@ class PendingRecords:
         self._table, self._indexer, self._space = table, indexer, space
         self._counters, self._on_fatal = counters, on_fatal
         self._records: dict[LogRecord, None] = {}
+        self._after_commit: list[Callable[[], None]] | None = None
         self.size_bytes = 0
         """The number of bytes that are accepted but not durable yet."""
         self.log: Log | None = None
@@ -71,8 +72,31 @@ class PendingRecords:
         record.wait(settle)
         return await future
 
+    def after_outcomes(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once the records of the current commit have all been acknowledged.
+
+        Outside a commit, call it in the next turn of the event loop.
+        """
+        if self._after_commit is None:
+            asyncio.get_running_loop().call_soon(callback)
+        else:
+            self._after_commit.append(callback)
+
     def committed(self, records: list[LogRecord], position: LogPosition) -> None:
         """Acknowledge the durable records, then queue them for indexing."""
+        callbacks = self._after_commit = []
+        try:
+            self._acknowledge(records)
+        finally:
+            self._after_commit = None
+        for callback in callbacks:
+            try:
+                callback()
+            except Exception:
+                _log.exception("a callback that waited for a commit failed")
+        self._indexer.put(records, position)
+
+    def _acknowledge(self, records: list[LogRecord]) -> None:
         counters, pending, table = self._counters, self._records, self._table
         for record in records:
             record.stage = LOGGED
@@ -89,7 +113,6 @@ class PendingRecords:
                 counters.adds += 1
                 counters.added_bytes += len(record.body)
             self._notify(record, Status.OK)
-        self._indexer.put(records, position)
 
     def dropped(self, records: list[LogRecord]) -> None:
         """Discard records that did not fit on the disk, and fail their requests with READ_ONLY."""

@@ -247,7 +247,7 @@ class _ServerLink:
         if self._closed:
             return
         if not self._add_replies:
-            self._loop.call_soon(self._send_add_replies)
+            self._storage.pending.after_outcomes(self._send_add_replies)
         self._add_replies.append((request_id, status))
 
     def _send_add_replies(self) -> None:
@@ -263,7 +263,7 @@ class _ServerLink:
             else:
                 self._link.send(encode_add_reply(first, status, count))
                 first, status, count = request_id, next_status, 1
-        self._link.send(encode_add_reply(first, status, count))
+        self._link.send_now(encode_add_reply(first, status, count))
         if self._link.pending_bytes > self._server.limits.max_unsent_replies_bytes:
             self.refuse(Status.OVERLOADED, "the client does not read its replies")
 

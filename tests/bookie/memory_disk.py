@@ -7,13 +7,13 @@ import random
 from collections.abc import Sequence
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import DiskFull, OutOfResources
+from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended, OutOfResources
 from magnetar.runtime.network import Buffer
 
 SECTOR_BYTES = 512
 
 
-class MemoryFile:
+class MemoryFile(AppendFile):
     """A file with its durable content and at most one write in flight."""
 
     def __init__(self, disk: MemoryDisk, name: str) -> None:
@@ -21,6 +21,7 @@ class MemoryFile:
         self._name = name
         self.content = bytearray()
         self.under_way = b""
+        self._syncing: asyncio.Task[None] | None = None
 
     @property
     def name(self) -> str:
@@ -30,21 +31,27 @@ class MemoryFile:
     def size_bytes(self) -> int:
         return len(self.content)
 
-    async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
+    def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
         assert not self.under_way, "one append at a time"
-        disk = self._disk
         data = b"".join(parts)
-        if len(data) > disk.free_bytes():
-            await asyncio.sleep(0)
-            raise DiskFull(f"no space for {len(data)} bytes")
+        if len(data) > self._disk.free_bytes():
+            full = DiskFull(f"no space for {len(data)} bytes")
+            asyncio.get_running_loop().call_soon(on_done, full)
+            return
         self.under_way = data
+        self._syncing = asyncio.create_task(self._sync(on_done))
+
+    async def _sync(self, on_done: OnAppended) -> None:
+        disk = self._disk
         await disk.gate.wait()
         await asyncio.sleep(0)
         if disk.failing:
-            raise DiskFailure("the sync failed")
+            on_done(DiskFailure("the sync failed"))
+            return
+        self.content += self.under_way
         self.under_way = b""
-        self.content += data
         disk.syncs += 1
+        on_done(None)
 
     def read_at(self, offset: int, length: int) -> bytes:
         if self._disk.short:

@@ -258,6 +258,9 @@ class DeadLink:
     def send(self, *parts: bytes | bytearray | memoryview) -> None:
         self.sent.append(b"".join(parts))
 
+    def send_now(self, frame: bytes) -> None:
+        self.send(frame)
+
     async def drain(self) -> None:
         return
 

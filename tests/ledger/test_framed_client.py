@@ -130,6 +130,9 @@ class Link:
         if not (self.closed or self.forgotten):
             asyncio.get_running_loop().call_soon(self._bookie.serve, frame, self)
 
+    def send_now(self, frame: bytes) -> None:
+        self.send(frame)
+
     async def drain(self) -> None: ...
 
     def deliver(self, frame: bytes) -> None:

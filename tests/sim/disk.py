@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from magnetar.errors import DiskFailure
-from magnetar.runtime.disk import DiskFull
+from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended
 from magnetar.runtime.network import Buffer
 from tests.sim.loop import SimLoop
 from tests.sim.trace import Trace
@@ -214,7 +214,7 @@ class Append:
         self.file.content += self.data[:reached]
 
 
-class SimFile:
+class SimFile(AppendFile):
     """The `AppendFile` of one incarnation of a process."""
 
     def __init__(self, disk: SimDisk, state: FileState) -> None:
@@ -229,14 +229,18 @@ class SimFile:
     def size_bytes(self) -> int:
         return len(self._state.content)
 
-    async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
+    def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
         machine, state = self._disk.machine, self._state
         data = b"".join(parts)
+        # Through a future, the callback runs in the context of the caller's process.
+        done: asyncio.Future[None] = machine.loop.create_future()
+        done.add_done_callback(lambda _: on_done(done.exception()))
         if machine.full or machine.used_bytes() + len(data) > machine.capacity_bytes:
-            await self._disk.pass_time(machine.times.sync_min_s)
-            raise DiskFull(f"{machine.name}: no space for {len(data)} bytes")
+            full = DiskFull(f"{machine.name}: no space for {len(data)} bytes")
+            self._disk.later(machine.times.sync_min_s, done.set_exception, full)
+            return
         fails, machine.fail_next_sync = machine.fail_next_sync, False
-        append = Append(state, data, machine.loop.create_future(), fails)
+        append = Append(state, data, done, fails)
         machine._flying.append(append)
         delay_s = machine.sync_delay_s()
         self._disk.later(delay_s, self._complete, append)
@@ -244,7 +248,6 @@ class SimFile:
             # A fault waits for a write in flight, and strikes while it is.
             strike, machine.on_append = machine.on_append, None
             machine.loop.after(delay_s * machine.chance.random(), strike)
-        await append.done
 
     def _complete(self, append: Append) -> None:
         machine, state = self._disk.machine, self._state
@@ -255,12 +258,10 @@ class SimFile:
         machine.trace.note(f"sync {machine.name}/{state.name}", len(state.content))
         if append.fails:
             state.unwritten.append((len(state.content) - len(append.data), len(state.content)))
-            if not append.done.done():
-                append.done.set_exception(DiskFailure(f"{machine.name}: fsync failed"))
+            append.done.set_exception(DiskFailure(f"{machine.name}: fsync failed"))
             return
         state.durable_bytes = len(state.content)
-        if not append.done.done():
-            append.done.set_result(None)
+        append.done.set_result(None)
 
     def read_at(self, offset: int, length: int) -> bytes:
         return bytes(self._state.content[offset : offset + length])

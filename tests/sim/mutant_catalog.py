@@ -542,10 +542,18 @@ CATALOG: tuple[Mutant, ...] = (
         "a failed fsync is ignored and the process keeps running",
         (
             "bookie/log.py",
-            "        await self._file.append_and_sync(parts)\n",
-            "        from magnetar.errors import DiskFailure\n"
-            "        try:\n            await self._file.append_and_sync(parts)\n"
-            "        except DiskFailure:\n            pass\n",
+            "        if error is not None:\n            raise error\n",
+            "",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "commits_overlap",
+        "a commit starts while the previous one is being synced",
+        (
+            "bookie/log.py",
+            "        self._waiting.append(record)\n        if not self._busy:\n",
+            "        self._waiting.append(record)\n        if len(self._waiting) == 1:\n",
         ),
         workload="log",
     ),

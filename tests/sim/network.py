@@ -91,6 +91,9 @@ class Side:
         if self.open and self.host.alive:
             self._fabric.send(self.out, message)
 
+    def send_now(self, frame: bytes) -> None:
+        self.send(frame)
+
     async def drain(self) -> None:
         return None
 

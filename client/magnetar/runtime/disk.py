@@ -1,12 +1,13 @@
 """The `Disk` interface, with only the file operations that an append-only log needs.
 
-A failed `append_and_sync` raises one of two errors. `DiskFull` means that the append was rolled
-back. `DiskFailure` is fatal. File names are relative to the disk's root folder.
+An append can fail with one of two errors. `DiskFull` means that the append was rolled back.
+`DiskFailure` is fatal. File names are relative to the disk's root folder.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from magnetar.errors import StorageError
@@ -21,6 +22,10 @@ class OutOfResources(StorageError):
     """The process has run out of file descriptors or memory. The operation can succeed later."""
 
 
+OnAppended = Callable[[BaseException | None], None]
+"""A callback for the outcome of an append: None if it is durable, and otherwise the error."""
+
+
 class AppendFile(Protocol):
     """An append-only file. The caller must not run two appends concurrently."""
 
@@ -31,8 +36,19 @@ class AppendFile(Protocol):
     def size_bytes(self) -> int:
         """The file's length after the last completed append."""
 
+    def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
+        """Start to append all parts and make them durable, without blocking.
+
+        The event loop calls `on_done` once, after this method has returned. Raises DiskFailure if
+        the append cannot be started.
+        """
+
     async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
         """Append all parts and make them durable. Raises DiskFull or DiskFailure."""
+        outcome: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+        self.start_append(parts, outcome.set_result)
+        if (error := await asyncio.shield(outcome)) is not None:
+            raise error
 
     def read_at(self, offset: int, length: int) -> bytes:
         """Read `length` bytes at `offset`, or fewer if the file ends first. Raises StorageError."""

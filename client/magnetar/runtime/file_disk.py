@@ -17,12 +17,13 @@ import queue
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import DiskFull, OutOfResources
+from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended, OutOfResources
 from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 
@@ -36,46 +37,41 @@ FREE_STEP_BYTES: Final = 8 << 20
 _FREEING_PAUSE_S: Final = 0.01
 
 T = TypeVar("T")
+_OnResult = Callable[[Any, BaseException | None], None]
+_Job = tuple[Callable[[], object], _OnResult, asyncio.AbstractEventLoop]
 
 
 class _DiskThread:
     """A thread that runs blocking calls one at a time, off the event loop."""
 
     def __init__(self, name: str) -> None:
-        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._name = name
         self._thread: threading.Thread | None = None
+
+    def submit(self, call: Callable[[], object], on_result: _OnResult) -> None:
+        """Run `call` in the thread, then call `on_result(result, error)` on the event loop."""
+        if self._thread is None:
+            self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+            self._thread.start()
+        self._jobs.put((call, on_result, asyncio.get_running_loop()))
 
     async def run(self, call: Callable[[], T]) -> T:
         """Run `call` in the thread and return its result.
 
         The call completes even if the waiting task is cancelled.
         """
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
-            self._thread.start()
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[T] = loop.create_future()
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
-        def settle(result: T | None, error: BaseException | None) -> None:
+        def settle(result: T, error: BaseException | None) -> None:
             if future.done():
                 return
             if error is not None:
                 future.set_exception(error)
             else:
-                future.set_result(result)  # type: ignore[arg-type]
+                future.set_result(result)
 
-        def job() -> None:
-            result: T | None = None
-            error: BaseException | None = None
-            try:
-                result = call()
-            except BaseException as caught:
-                error = caught
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(settle, result, error)
-
-        self._jobs.put(job)
+        self.submit(call, settle)
         return await future
 
     def stop(self) -> None:
@@ -87,7 +83,16 @@ class _DiskThread:
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
-            job()
+            call, on_result, loop = job
+            result, error = None, None
+            try:
+                result = call()
+            except BaseException as caught:
+                error = caught
+            try:  # noqa: SIM105 (the loop waits for the GIL until this thread blocks again)
+                loop.call_soon_threadsafe(on_result, result, error)
+            except RuntimeError:  # the loop is closed
+                pass
 
 
 class _Descriptors:
@@ -114,7 +119,7 @@ class _Descriptors:
         self._files.pop(file, None)
 
 
-class FileAppendFile:
+class FileAppendFile(AppendFile):
     """An append-only file that the disk's thread writes at explicit offsets.
 
     Its descriptor may be closed while the file is idle, and is reopened on demand.
@@ -143,10 +148,16 @@ class FileAppendFile:
         """The file's length after the last completed append."""
         return self._size_bytes
 
-    async def append_and_sync(self, parts: Sequence[Buffer]) -> None:
-        """Append all parts and make them durable. Raises DiskFull or DiskFailure."""
-        with self._writing():
-            self._size_bytes = await self._thread.run(lambda: self._append(parts))
+    def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
+        """Hand the write and its sync to the disk's thread."""
+        self._begin_write()
+        self._thread.submit(partial(self._append, parts), partial(self._appended, on_done))
+
+    def _appended(self, on_done: OnAppended, end: int, error: BaseException | None) -> None:
+        self._end_write()
+        if error is None:
+            self._size_bytes = end
+        on_done(error)
 
     def read_at(self, offset: int, length: int) -> bytes:
         """Read `length` bytes at `offset`, or fewer if the file ends first.
@@ -173,8 +184,11 @@ class FileAppendFile:
             os.ftruncate(self._descriptor, length)
             sync_file(self._descriptor)
 
-        with self._writing():
+        self._begin_write()
+        try:
             await self._thread.run(lambda: self._fatally("truncate", cut))
+        finally:
+            self._end_write()
         self._size_bytes = length
 
     def close(self) -> None:
@@ -195,20 +209,16 @@ class FileAppendFile:
         self._descriptors.used(self)
         return self._descriptor
 
-    @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
-        """Keep the descriptor open during the `with` block, because the disk's thread is
-        using it.
-        """
+    def _begin_write(self) -> None:
+        """Keep the descriptor open for the disk's thread until `_end_write` is called."""
         try:
             self._opened()
         except OSError as error:
             raise self._failure("open", error) from error
         self._writes += 1
-        try:
-            yield
-        finally:
-            self._writes = max(self._writes - 1, 0)
+
+    def _end_write(self) -> None:
+        self._writes = max(self._writes - 1, 0)
 
     # on the disk's thread
 
@@ -226,7 +236,7 @@ class FileAppendFile:
             self._fatally("sync", lambda: sync_data(self._descriptor))
             raise DiskFull(f"cannot write {self._name}: the disk is full") from error
         # A failed sync is never retried: the kernel may have dropped the dirty pages.
-        self._fatally("sync", lambda: sync_data(self._descriptor))
+        self._fatally("sync", partial(sync_data, self._descriptor))
         return end
 
     def _write(self, parts: Sequence[Buffer], offset: int) -> int:

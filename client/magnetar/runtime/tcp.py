@@ -118,6 +118,12 @@ class TcpLink(asyncio.Protocol):
             self._flush_due = True
             self._loop.call_soon(self._flush_tick)
 
+    def send_now(self, frame: bytes) -> None:
+        """Write a small frame, after the buffered ones, in this iteration of the event loop."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._flush()
+            self._transport.write(len(frame).to_bytes(_LENGTH_BYTES, "big") + frame)
+
     async def drain(self) -> None:
         """Write out the buffered frames, then wait until the transport's buffer has room or the
         link closes.
