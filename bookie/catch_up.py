@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from bookie.index import Index, IndexBatch
-from bookie.ledger_state import LedgerState
+from bookie.ledger_state import LedgerState, NodeState
 from bookie.log_files import LogFiles, file_name, is_run
 from bookie.record import LOG_START, Location, LogPosition, RecordKind
 from bookie.scan import Damage, FoundCommit, scan_file
@@ -41,7 +41,7 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
                 )
             if found.end > reached:
                 break
-            _add_commit(batch, found)
+            _add_commit(batch, found, index)
             if len(batch.locations) >= _BATCH_RECORDS:
                 index.write(batch)
                 batch = IndexBatch(is_repeated=True)
@@ -66,21 +66,22 @@ def _is_indexable(commit: FoundCommit) -> bool:
     )
 
 
-def _add_commit(batch: IndexBatch, commit: FoundCommit) -> None:
+def _add_commit(batch: IndexBatch, commit: FoundCommit, index: Index) -> None:
     """Add the commit's records to the index batch.
 
-    If there are several state records for a ledger or for the bookie, the last one wins.
+    If there are several state records for a ledger, the last one wins.
     """
     for record in commit.records:
         header = record.header
         if header.kind == RecordKind.ADD:
             location = Location(commit.file_id, record.offset, header.length)
-            batch.locations.append((header.ledger_id, header.entry_id, location))
+            batch.add(header.ledger_id, header.entry_ids, location)
         elif header.kind == RecordKind.LEDGER_STATE:
             batch.states[header.ledger_id] = record.body
             if LedgerState.decode(record.body).deleted:
                 batch.forgotten.append(header.ledger_id)
         elif header.kind == RecordKind.NODE_STATE:
-            batch.node_state = record.body
+            known = NodeState.decode(batch.node_state or index.node_state() or record.body)
+            batch.node_state = NodeState.decode(record.body).merged(known).encode()
         elif header.kind == RecordKind.FILES:
             batch.files = record.body

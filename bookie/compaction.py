@@ -1,9 +1,9 @@
 """Reclaims the space of deleted ledgers by rewriting the log files that are mostly garbage.
 
 An entry is *live* if the index still points to it. Compaction picks some old files, the *victims*.
-It copies their live entries, sorted by ledger, into one new file, the *run*. A FILES record in the
-log lists the valid files, and startup deletes unlisted ones. A crash is therefore safe after each
-step:
+It copies their records with live entries, sorted by ledger, into one new file, the *run*. A FILES
+record in the log lists the valid files, and startup deletes unlisted ones. A crash is therefore
+safe after each step:
 
 1. Write the run. It is not listed yet.
 2. Write a FILES record that includes the run.
@@ -23,7 +23,7 @@ import logging
 import random
 import struct
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from bookie.index import IndexBatch
 from bookie.log import LogRecord, files_record, place_records
@@ -53,6 +53,7 @@ from magnetar.runtime.network import Buffer
 _COMMIT_BYTES: Final = 1 << 20  # small, because the log's commits wait behind these writes
 _LOOKUP_BYTES: Final = 2 << 10
 """The estimated cost of one index lookup, as a number of bytes read from a file."""
+_INDEXED_AT_ONCE: Final = 256
 _MAX_DEAD_FILES_PER_BATCH: Final = 16
 _SMALL_RUN_DIVISOR: Final = 16
 _MIN_SMALL_RUNS: Final = 32
@@ -78,6 +79,13 @@ def _pack_live(ledger_id: LedgerId, entry_id: EntryId, location: Location) -> by
 def _unpack_live(live: bytes) -> tuple[LedgerId, EntryId, Location]:
     ledger_id, entry_id, file_id, offset, length = _LIVE.unpack(live)
     return LedgerId(ledger_id), EntryId(entry_id), Location(FileId(file_id), offset, length)
+
+
+class _Moved(NamedTuple):
+    """A record in a new run."""
+
+    offset: int
+    entry_ids: range
 
 
 @dataclass(frozen=True, slots=True)
@@ -344,7 +352,7 @@ class Compactor:
                 if header.kind != RecordKind.ADD:
                     continue
                 location = Location(file_id, record.offset, header.length)
-                if self._is_live(header.ledger_id, header.entry_id, location):
+                if any(self._is_live(header.ledger_id, one, location) for one in header.entry_ids):
                     live.append(_pack_live(header.ledger_id, header.entry_id, location))
             await pace.step()
         return live
@@ -363,16 +371,16 @@ class Compactor:
     async def _live_by_index(self, file_id: FileId, pace: Pace) -> list[bytes] | None:
         storage = self._storage
         live: list[bytes] = []
-        async for ledger_id, entry_id, location in storage.indexed_in(file_id):
+        async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
             if storage.files.is_damaged(location):
                 _log.error("%s contains a damaged entry and is kept", file_name(file_id))
                 return None
-            live.append(_pack_live(ledger_id, entry_id, location))
+            live.append(_pack_live(ledger_id, EntryId(entry_ids[0]), location))
             await pace.step()
         return live
 
-    def _is_live(self, ledger_id: LedgerId, entry_id: EntryId, location: Location) -> bool:
-        return self._storage.index.locate(ledger_id, entry_id, 1, 0) == [location]
+    def _is_live(self, ledger_id: LedgerId, entry_id: int, location: Location) -> bool:
+        return self._storage.index.locate(ledger_id, EntryId(entry_id), 1, 0) == [location]
 
     async def _move(self, live: list[bytes], pace: Pace) -> bool:
         storage, files = self._storage, self._storage.files
@@ -387,18 +395,22 @@ class Compactor:
         if not await storage.pending.write([files_record(files)]):
             files.listed.discard(run_id)
             return False
-        for start in range(0, len(live), 256):
-            self._update_index(run_id, live[start : start + 256], moved[start : start + 256])
-            await pace.step()
+        start = entries = 0
+        for end, one in enumerate(moved, 1):
+            entries += len(one.entry_ids)
+            if entries >= _INDEXED_AT_ONCE or end == len(moved):
+                self._update_index(run_id, live[start:end], moved[start:end])
+                start, entries = end, 0
+                await pace.step()
         storage.index.flush()
         return True
 
     async def _write_run(
         self, run_id: FileId, run: AppendFile, live: list[bytes], pace: Pace
-    ) -> list[Location]:
+    ) -> list[_Moved]:
         nonce = self._random.getrandbits(64)
         await run.append_and_sync([encode_file_header(FileHeader(run_id, nonce))])
-        moved: list[Location] = []
+        moved: list[_Moved] = []
         sequence, at = 0, 0
         while at < len(live):
             batch: list[LogRecord] = []
@@ -406,16 +418,7 @@ class Compactor:
             while at < len(live) and size < _COMMIT_BYTES:
                 _, _, location = _unpack_live(live[at])
                 for header, body in self._storage.files.read([location]):
-                    batch.append(
-                        LogRecord(
-                            RecordKind.ADD,
-                            header.ledger_id,
-                            header.entry_id,
-                            header.last_add_confirmed,
-                            header.digest,
-                            body,
-                        )
-                    )
+                    batch.append(LogRecord.copy_of(header, body))
                     size += len(body)
                 at += 1
             start = run.size_bytes
@@ -434,20 +437,21 @@ class Compactor:
             await run.append_and_sync(parts)
             await pace.step()
             sequence += 1
-            moved += [Location(run_id, record.offset, len(record.body)) for record in batch]
+            moved += [_Moved(one.offset, one.entry_ids) for one in batch]
         return moved
 
-    def _update_index(self, run_id: FileId, live: list[bytes], moved: list[Location]) -> None:
+    def _update_index(self, run_id: FileId, live: list[bytes], moved: list[_Moved]) -> None:
         """Point the index at the new locations of the moved entries.
 
         Entries whose index record has changed meanwhile, for example by a deletion, are skipped.
         """
         batch = IndexBatch()
         usage = self._storage.files.usage
-        for entry, location in zip(live, moved, strict=True):
-            ledger_id, entry_id, before = _unpack_live(entry)
-            if self._is_live(ledger_id, entry_id, before):
-                batch.locations.append((ledger_id, entry_id, location))
+        for entry, (offset, entry_ids) in zip(live, moved, strict=True):
+            ledger_id, _, before = _unpack_live(entry)
+            if live_ids := [one for one in entry_ids if self._is_live(ledger_id, one, before)]:
+                location = Location(run_id, offset, before.length)
+                batch.add(ledger_id, live_ids, location)
                 size = usage.get(run_id, ledger_id) + location.length + RECORD_HEADER_BYTES
                 usage.set(run_id, ledger_id, size)
                 batch.usage[run_id, ledger_id] = size

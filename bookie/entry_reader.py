@@ -3,18 +3,42 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
 
 from bookie.counters import StorageCounters
 from bookie.index import Index
 from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
-from bookie.log import PENDING
+from bookie.log import PENDING, LogRecord
 from bookie.log_files import DamagedRecord, LogFiles
+from bookie.record import Location
 from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId
 
 _log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Room:
+    """What a reply can still take. Its first entry may be of any size."""
+
+    entries: int
+    size_bytes: int
+
+    @property
+    def is_left(self) -> bool:
+        return self.entries > 0 and self.size_bytes > 0
+
+    def take(self, offered: Iterable[StoredEntry], reply: list[StoredEntry]) -> None:
+        """Append the entries that fit. After one that does not, no room is left."""
+        for entry in offered:
+            self.entries -= 1
+            self.size_bytes -= len(entry.body)
+            if reply and (self.entries < 0 or self.size_bytes < 0):
+                return
+            reply.append(entry)
 
 
 class EntryReader:
@@ -65,52 +89,42 @@ class EntryReader:
         Raises CorruptRecord at the first damaged record. The entries appended so far stay in the
         list.
         """
+        room = _Room(
+            min(request.max_entries, self._limits.max_read_entries),
+            min(request.max_bytes, self._limits.max_read_bytes),
+        )
         recent = ledger.recent
-        entry_limit = min(request.max_entries, self._limits.max_read_entries)
-        bytes_left = min(request.max_bytes, self._limits.max_read_bytes)
-        entry_id = request.first_entry_id
-        while len(entries) < entry_limit and (bytes_left > 0 or not entries):
+        while not entries or room.is_left:
+            count = len(entries)
+            entry_id = EntryId(request.first_entry_id + count)
             record = recent.get(entry_id)
             if record is None:
-                count = len(entries)
-                bytes_left = self._gather_stored(
-                    ledger, entry_id, entry_limit - count, bytes_left, entries
-                )
-                if len(entries) == count:
-                    return
-                entry_id = EntryId(entries[-1].entry_id + 1)
-                continue
-            size = len(record.body)
-            if record.stage == PENDING or (entries and size > bytes_left):
+                self._gather_stored(ledger, entry_id, room, entries)
+            elif record.stage != PENDING:
+                room.take(record.entries(entry_id), entries)
+                self._counters.cache_hits += len(entries) - count
+            if len(entries) == count:
                 return
-            entries.append(
-                StoredEntry(entry_id, record.last_add_confirmed, record.body, record.digest)
-            )
-            self._counters.cache_hits += 1
-            bytes_left -= size
-            entry_id = EntryId(entry_id + 1)
 
     def _gather_stored(
-        self,
-        ledger: Ledger,
-        first: EntryId,
-        entry_limit: int,
-        bytes_left: int,
-        entries: list[StoredEntry],
-    ) -> int:
-        if entries and bytes_left <= 0:
-            return 0
-        locations = self._index.locate(ledger.ledger_id, first, entry_limit, bytes_left)
-        if entries and locations and locations[0].length > bytes_left:
-            return 0
-        expected = first
-        for header, body in self._files.read(locations):
-            if header.ledger_id != ledger.ledger_id or header.entry_id != expected:
-                raise CorruptRecord(f"the index points to the wrong record for entry {expected}")
-            entries.append(StoredEntry(expected, header.last_add_confirmed, body, header.digest))
-            bytes_left -= len(body)
-            expected = EntryId(expected + 1)
-        return bytes_left
+        self, ledger: Ledger, first: EntryId, room: _Room, entries: list[StoredEntry]
+    ) -> None:
+        locations = self._index.locate(ledger.ledger_id, first, room.entries, room.size_bytes)
+        if entries and locations and locations[0].length > room.size_bytes:
+            room.size_bytes = 0
+            return
+        first_ids: dict[Location, int] = {}
+        for entry_id, location in enumerate(locations, first):
+            first_ids.setdefault(location, entry_id)
+        start = first - len(entries)
+        found = self._files.read([*first_ids])
+        for entry_id, (header, body) in zip(first_ids.values(), found, strict=True):
+            if header.ledger_id != ledger.ledger_id or entry_id not in header.entry_ids:
+                raise CorruptRecord(f"the index points to the wrong record for entry {entry_id}")
+            if (wanted := EntryId(start + len(entries))) in header.entry_ids:
+                room.take(LogRecord.copy_of(header, body).entries(wanted), entries)
+            if not room.is_left:
+                return
 
     def _negative(self, ledger: Ledger) -> Status:
         if self._table.in_limbo(ledger):

@@ -7,7 +7,7 @@ log from that position.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -19,7 +19,8 @@ from magnetar.ids import EntryId, LedgerId
 class IndexBatch:
     """Changes to the index that are applied together, in the order of this class's fields."""
 
-    locations: list[tuple[LedgerId, EntryId, Location]] = field(default_factory=list)
+    locations: list[tuple[LedgerId, int, Location]] = field(default_factory=list)
+    """The record of each entry id. All entries of a group have the same."""
     states: dict[LedgerId, bytes] = field(default_factory=dict)
     forgotten: list[LedgerId] = field(default_factory=list)
     """Deleted ledgers whose entries are removed from the index. Their tombstones are kept."""
@@ -33,6 +34,10 @@ class IndexBatch:
     """The log position up to which the index is complete after this batch."""
     is_repeated: bool = False
     """Whether the index had lost this batch, so that the batch was rebuilt from the log."""
+
+    def add(self, ledger_id: LedgerId, entry_ids: Iterable[int], location: Location) -> None:
+        """Point these entries at one record."""
+        self.locations += [(ledger_id, one, location) for one in entry_ids]
 
 
 class Index(Protocol):
@@ -76,7 +81,7 @@ class Index(Protocol):
         """Return the locations of consecutive entries, starting at the entry id `first`.
 
         The result is limited by `max_entries` and `max_bytes`, but the first entry is returned even
-        if it is larger than `max_bytes`.
+        if it is larger than `max_bytes`. An entry of a group counts with the size of the group.
         """
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:

@@ -21,6 +21,8 @@ from magnetar.ids import LedgerId
 
 CACHED_OVERHEAD_BYTES: Final = 400
 """The memory that a cached entry uses besides its body."""
+GROUPED_OVERHEAD_BYTES: Final = 100
+"""The same for each further entry of a group."""
 
 _log = logging.getLogger(__name__)
 
@@ -124,6 +126,7 @@ class Indexer:
     def _write_some(self) -> None:
         taken: list[LogRecord | LogPosition] = []
         batch = IndexBatch()
+        sums: dict[tuple[FileId, LedgerId], int] = {}
         waiting = self._waiting
         while waiting and len(batch.locations) < self._limits.index_batch_records:
             item = waiting.popleft()
@@ -132,10 +135,12 @@ class Indexer:
                 batch.position = item
             elif item.kind == RecordKind.ADD:
                 location = Location(item.file_id, item.offset, len(item.body))
-                batch.locations.append((item.ledger_id, item.entry_id, location))
+                batch.add(item.ledger_id, item.entry_ids, location)
+                pair = item.file_id, item.ledger_id
+                sums[pair] = sums.get(pair, 0) + location.length + RECORD_HEADER_BYTES
             else:
                 self._add_state(batch, item)
-        pairs = self._count(batch)
+        pairs = self._count(batch, sums)
         try:
             self._index.write(batch)
         except StorageError:
@@ -145,15 +150,13 @@ class Indexer:
             self._files.usage.set(file_id, ledger_id, size)
         self._written(taken, batch)
 
-    def _count(self, batch: IndexBatch) -> list[tuple[FileId, LedgerId, int]]:
-        """Compute how many bytes each ledger has in each file once the batch's entries are added.
+    def _count(
+        self, batch: IndexBatch, sums: dict[tuple[FileId, LedgerId], int]
+    ) -> list[tuple[FileId, LedgerId, int]]:
+        """Compute how many bytes each ledger has in each file once `sums` are added.
 
         The new totals are stored in the batch and also returned.
         """
-        sums: dict[tuple[FileId, LedgerId], int] = {}
-        for ledger_id, _, location in batch.locations:
-            pair = (location.file_id, ledger_id)
-            sums[pair] = sums.get(pair, 0) + location.length + RECORD_HEADER_BYTES
         pairs = []
         for (file_id, ledger_id), size in sums.items():
             if ledger_id not in batch.forgotten:
@@ -198,7 +201,7 @@ class Indexer:
             self.waiting_bytes -= size
             self._since_flush_bytes += size
             if item.kind == RecordKind.ADD:
-                self.cached_bytes += size + CACHED_OVERHEAD_BYTES
+                self.cached_bytes += _cached_bytes(item)
                 self._cached.append(item)
             elif item.kind == RecordKind.LEDGER_STATE:
                 self._table.unpin(item.ledger_id)
@@ -211,7 +214,10 @@ class Indexer:
         """Shrink the cache of the newest entries to at most `trim_to_bytes`."""
         while self._cached and self.cached_bytes > trim_to_bytes:
             record = self._cached.popleft()
-            self.cached_bytes -= len(record.body) + CACHED_OVERHEAD_BYTES
-            ledger = self._table.loaded(record.ledger_id)
-            if ledger is not None and ledger.recent.get(record.entry_id) is record:
-                del ledger.recent[record.entry_id]
+            self.cached_bytes -= _cached_bytes(record)
+            if (ledger := self._table.loaded(record.ledger_id)) is not None:
+                ledger.forget(record)
+
+
+def _cached_bytes(record: LogRecord) -> int:
+    return len(record.body) + CACHED_OVERHEAD_BYTES + (record.count - 1) * GROUPED_OVERHEAD_BYTES

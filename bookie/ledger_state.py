@@ -19,6 +19,7 @@ _LEDGER = struct.Struct(">BBIIQ")
 _NODE = struct.Struct(">BIIqq")
 _PLACE = struct.Struct(">QQ")
 _FORMAT: Final = 1
+_FORMAT_WITH_GROUPS: Final = 2
 _FENCED: Final = 1
 _DELETED: Final = 2
 
@@ -85,6 +86,11 @@ class NodeState:
 
     If an index rebuild finds them again, they do not count as a new loss.
     """
+    has_groups: bool = False
+    """Whether the log may have groups of entries. This is permanent.
+
+    The state then has a format with which an older release refuses to start (R22).
+    """
 
     @property
     def in_limbo(self) -> bool:
@@ -93,12 +99,15 @@ class NodeState:
 
     def merged(self, other: NodeState) -> NodeState:
         """Return the newer of the two states."""
-        return self if self.version >= other.version else other
+        newer = self if self.version >= other.version else other
+        return replace(newer, has_groups=self.has_groups or other.has_groups)
 
     def entered_limbo(self, damage: tuple[LogPosition, ...] = ()) -> NodeState:
         """Return a copy that records a new data loss, which may affect any ledger."""
         known = tuple(sorted({*self.known_damage, *damage}))
-        return NodeState(self.limbo_epoch + 1, ALL_LEDGERS, ALL_LEDGERS, self.version + 1, known)
+        return NodeState(
+            self.limbo_epoch + 1, ALL_LEDGERS, ALL_LEDGERS, self.version + 1, known, self.has_groups
+        )
 
     def bounded(self, highest: LedgerId) -> NodeState:
         """Return a copy in which the data loss affects only ledger ids up to `highest`."""
@@ -115,17 +124,18 @@ class NodeState:
 
     def encode(self) -> bytes:
         """Return the bytes that are stored in the log and in the index."""
+        format_ = _FORMAT_WITH_GROUPS if self.has_groups else _FORMAT
         return _NODE.pack(
-            _FORMAT, self.version, self.limbo_epoch, self.limbo_ceiling, self.fence_ceiling
+            format_, self.version, self.limbo_epoch, self.limbo_ceiling, self.fence_ceiling
         ) + b"".join(_PLACE.pack(*place) for place in self.known_damage)
 
     @classmethod
     def decode(cls, data: Buffer) -> NodeState:
         """Parse a stored bookie state. Raises InvalidFrame."""
         rest = len(data) - _NODE.size
-        if rest < 0 or rest % _PLACE.size or data[0] != _FORMAT:
+        if rest < 0 or rest % _PLACE.size or data[0] not in (_FORMAT, _FORMAT_WITH_GROUPS):
             raise InvalidFrame("invalid bookie state: wrong length or unsupported format")
         _, version, epoch, limbo, fence = _NODE.unpack_from(data)
         places = _PLACE.iter_unpack(data[_NODE.size :])
         known = tuple(LogPosition(FileId(file_id), offset) for file_id, offset in places)
-        return cls(epoch, LedgerId(limbo), LedgerId(fence), version, known)
+        return cls(epoch, LedgerId(limbo), LedgerId(fence), version, known, data[0] != _FORMAT)

@@ -46,14 +46,21 @@ class Ledger:
         self.deleted = self.state.deleted
         self.known = state is not None
         """Whether the bookie has ever stored an entry or a state record for this ledger."""
-        self.recent: dict[EntryId, LogRecord] = {}
+        self.recent: dict[int, LogRecord] = {}
         self.highest = NO_ENTRY_ID
         """The highest entry id ever accepted. An add with a higher id cannot be a duplicate."""
         self.last_entry = NO_ENTRY_ID
         """The highest durable entry id."""
         self.last_add_confirmed = NO_ENTRY_ID
         self.in_flight = 0
-        """The number of entries that were appended to the log but are not committed yet."""
+        """The number of records that were appended to the log but are not committed yet."""
+
+    def forget(self, record: LogRecord) -> None:
+        """Remove a record's entries from `recent`, except those that another has replaced."""
+        recent = self.recent
+        for entry_id in record.entry_ids:
+            if recent.get(entry_id) is record:
+                del recent[entry_id]
 
 
 class LedgerTable:

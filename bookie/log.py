@@ -19,8 +19,9 @@ import asyncio
 import contextlib
 import random
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import NamedTuple, Protocol
 
 from bookie.limits import BookieLimits
@@ -33,13 +34,16 @@ from bookie.record import (
     FileHeader,
     FileId,
     LogPosition,
+    RecordHeader,
     RecordKind,
     encode_commit_header,
     encode_file_header,
     encode_files,
     encode_record_header,
 )
-from ledger.wire import Status, entry_digest
+from ledger.entry_group import entry_offsets
+from ledger.wire import Status, StoredEntry, entry_digest
+from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import AppendFile, DiskFull
@@ -54,6 +58,7 @@ class LogRecord:
 
     __slots__ = (
         "body",
+        "count",
         "digest",
         "entry_id",
         "file_id",
@@ -77,6 +82,7 @@ class LogRecord:
         last_add_confirmed: EntryId,
         digest: int,
         body: bytes,
+        count: int = 1,
     ) -> None:
         self.kind = kind
         self.ledger_id = ledger_id
@@ -84,6 +90,8 @@ class LogRecord:
         self.last_add_confirmed = last_add_confirmed
         self.digest = digest
         self.body = body
+        self.count = count
+        """The number of entries. With several, the body is a group."""
         self.stage = PENDING
         self.is_message = False
         """Whether the record holds producers' messages.
@@ -99,6 +107,36 @@ class LogRecord:
         """
         self.waiters: list[Callable[[Status], None]] | None = None
         """Further callbacks that wait for the same record."""
+
+    @classmethod
+    def copy_of(cls, header: RecordHeader, body: bytes) -> LogRecord:
+        """Create a record with the content of one that was read from a file."""
+        ids = header.ledger_id, header.entry_id, header.last_add_confirmed
+        return cls(header.kind, *ids, header.digest, body, header.more_entries + 1)
+
+    @property
+    def entry_ids(self) -> range:
+        """The ids of the entries in an ADD record."""
+        return range(self.entry_id, self.entry_id + self.count)
+
+    def entries(self, first: EntryId) -> Iterator[StoredEntry]:
+        """Yield the entries of an ADD record from this id on.
+
+        A group's entries get new digests, so it is verified first. Raises CorruptRecord.
+        """
+        ledger_id, confirmed, body = self.ledger_id, self.last_add_confirmed, self.body
+        if first not in self.entry_ids:
+            raise CorruptRecord(f"the index points to the wrong record for entry {first}")
+        if self.count == 1:
+            yield StoredEntry(self.entry_id, confirmed, body, self.digest)
+            return
+        if self.digest != entry_digest(ledger_id, self.entry_id, confirmed, body, self.count):
+            raise CorruptRecord(f"the group of entry {first} is damaged in memory")
+        offsets = entry_offsets(body, self.count)[first - self.entry_id :]
+        for number, (start, end) in enumerate(pairwise(offsets), first):
+            entry_id, entry = EntryId(number), body[start:end]
+            digest = entry_digest(ledger_id, entry_id, confirmed, entry)
+            yield StoredEntry(entry_id, confirmed, entry, digest)
 
     def settle(self, status: Status) -> None:
         """Call each waiting callback once with the outcome."""
@@ -462,6 +500,7 @@ def place_records(
                 record.entry_id,
                 record.last_add_confirmed,
                 record.digest,
+                record.count,
             )
         )
         add(body)

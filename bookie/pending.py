@@ -12,7 +12,9 @@ from bookie.ledger_table import LedgerTable
 from bookie.log import DROPPED, LOGGED, PENDING, Log, LogRecord
 from bookie.record import LogPosition, RecordKind
 from bookie.space import SpaceGuard
+from ledger.entry_group import table_bytes
 from ledger.wire import Status
+from magnetar.ids import EntryId
 
 _log = logging.getLogger(__name__)
 
@@ -106,12 +108,12 @@ class PendingRecords:
             if record.kind == RecordKind.ADD:
                 ledger = table.get(record.ledger_id)
                 ledger.in_flight -= 1
-                if record.entry_id > ledger.last_entry:
-                    ledger.last_entry = record.entry_id
+                if (last := record.entry_id + record.count - 1) > ledger.last_entry:
+                    ledger.last_entry = EntryId(last)
                 if record.last_add_confirmed > ledger.last_add_confirmed:
                     ledger.last_add_confirmed = record.last_add_confirmed
-                counters.adds += 1
-                counters.added_bytes += len(record.body)
+                counters.adds += record.count
+                counters.added_bytes += len(record.body) - table_bytes(record.count)
             self._notify(record, Status.OK)
 
     def dropped(self, records: list[LogRecord]) -> None:
@@ -126,8 +128,7 @@ class PendingRecords:
             ledger = self._table.loaded(record.ledger_id)
             if ledger is not None and record.kind == RecordKind.ADD:
                 ledger.in_flight -= 1
-                if ledger.recent.get(record.entry_id) is record:
-                    del ledger.recent[record.entry_id]
+                ledger.forget(record)
         self._space.disk_was_full()
         for record in records:
             self._notify(record, Status.READ_ONLY)

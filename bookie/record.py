@@ -17,10 +17,12 @@ Integers are big-endian, and CRCs are CRC32C.
     +-----------------------------------------------------+---------+
     record header, 40 bytes, and the body
     +---------+----------+--------+------------+------------+-----------+---------+
-    | u8 kind | u8 flags | u16 0  | u32 length | u64 ledger | i64 entry | i64 LAC |
+    | u8 kind | u8 flags | u16 n  | u32 length | u64 ledger | i64 entry | i64 LAC |
     +---------+----------+--------+------------+------------+-----------+---------+
     | u32 digest | u32 crc of the 36 bytes before |  body, `length` bytes
     +------------+--------------------------------+
+
+If the body is a group (`ledger.entry_group`), n is the number of its entries less one, else 0.
 
 The broker computes the digest over the entry's ids and body (`ledger.wire.entry_digest`), so an
 entry is protected from the writer's memory to the reader's. The record header has its own CRC, so a
@@ -64,7 +66,7 @@ class RecordKind(IntEnum):
     """The type of a log record."""
 
     ADD = 1
-    """An entry."""
+    """An entry, or a group of entries."""
     LEDGER_STATE = 2
     """The whole state of a ledger (`bookie.ledger_state.LedgerState`)."""
     NODE_STATE = 3
@@ -101,17 +103,22 @@ class RecordHeader(NamedTuple):
 
     kind: int
     flags: int
-    reserved: int
+    more_entries: int
     length: int
     ledger_id: LedgerId
     entry_id: EntryId
     last_add_confirmed: EntryId
     digest: int
 
+    @property
+    def entry_ids(self) -> range:
+        """The ids of the entries in an ADD record."""
+        return range(self.entry_id, self.entry_id + self.more_entries + 1)
+
     def body_is_intact(self, body: Buffer) -> bool:
         """Return whether `body` matches the length and digest in this header."""
         return len(body) == self.length and self.digest == entry_digest(
-            self.ledger_id, self.entry_id, self.last_add_confirmed, body
+            self.ledger_id, self.entry_id, self.last_add_confirmed, body, self.more_entries + 1
         )
 
 
@@ -187,9 +194,12 @@ def encode_record_header(
     entry_id: EntryId,
     last_add_confirmed: EntryId,
     digest: int,
+    count: int = 1,
 ) -> bytes:
     """Encode the header of a record whose digest is already known."""
-    head = _RECORD_HEADER.pack(kind, 0, 0, length, ledger_id, entry_id, last_add_confirmed, digest)
+    head = _RECORD_HEADER.pack(
+        kind, 0, count - 1, length, ledger_id, entry_id, last_add_confirmed, digest
+    )
     return head + _CRC.pack(crc32c(head))
 
 

@@ -17,6 +17,7 @@ restored from an older snapshot, or was truncated. The bookie then enters limbo 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -212,16 +213,7 @@ class Replay:
             elif header.kind == RecordKind.FILES:
                 self._listed = self._parse_files(record)
             else:
-                self._outcome.carried.append(
-                    LogRecord(
-                        header.kind,
-                        header.ledger_id,
-                        header.entry_id,
-                        header.last_add_confirmed,
-                        header.digest,
-                        record.body,
-                    )
-                )
+                self._outcome.carried.append(LogRecord.copy_of(header, record.body))
 
     def _classify_files(self, logs: list[FileId]) -> None:
         outcome = self._outcome
@@ -269,12 +261,14 @@ class Replay:
         ledger_id = header.ledger_id
         if ledger_id in self._deleted:
             return
+        entry_ids: Sequence[int] = header.entry_ids
         if not record.body_is_intact:
-            self._outcome.corrupt_entries.append((ledger_id, header.entry_id))
-            if self._index.locate(ledger_id, header.entry_id, 1, 0):
-                return  # an intact copy is already known
-        location = Location(file_id, record.offset, header.length)
-        self._batch.locations.append((ledger_id, header.entry_id, location))
+            damaged = [*map(EntryId, entry_ids)]
+            self._outcome.corrupt_entries += [(ledger_id, one) for one in damaged]
+            entry_ids = [one for one in damaged if not self._index.locate(ledger_id, one, 1, 0)]
+            if not entry_ids:
+                return  # intact copies are already known
+        self._batch.add(ledger_id, entry_ids, Location(file_id, record.offset, header.length))
         usage = self._files.usage
         size = usage.get(file_id, ledger_id) + RECORD_HEADER_BYTES + header.length
         usage.set(file_id, ledger_id, size)

@@ -120,8 +120,11 @@ class RocksIndex:
             self._check_complete()
         changes = WriteBatch(raw_mode=True)
         put = changes.put
+        packed, value = None, b""
         for ledger_id, entry_id, location in batch.locations:
-            put(_ENTRY_KEY.pack(b"e", ledger_id, entry_id), _LOCATION.pack(*location))
+            if location is not packed:
+                packed, value = location, _LOCATION.pack(*location)
+            put(_ENTRY_KEY.pack(b"e", ledger_id, entry_id), value)
         for ledger_id, state in batch.states.items():
             put(_LEDGER_KEY.pack(b"s", ledger_id), state)
         for ledger_id in batch.forgotten:

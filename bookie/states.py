@@ -38,6 +38,7 @@ class StoredStates:
     ) -> None:
         self._table, self._index, self._pending = table, index, pending
         self._clock, self._counters = clock, counters
+        self._is_allowing_groups = False
         self.on_node_state: Callable[[], None] = lambda: None
         """Called after a change to the bookie's data loss state has become durable."""
 
@@ -148,9 +149,24 @@ class StoredStates:
             records.append(LogRecord.control(RecordKind.AUDIT, audit.encode()))
         if not await self._pending.write(records):
             return False
-        self._table.set_node_state(state)
+        self._table.set_node_state(state.merged(self.node_state))
         self.on_node_state()
         return True
+
+    def allows_groups(self) -> bool:
+        """Return whether the stored state allows groups in the log. If not, start to change it."""
+        if not self.node_state.has_groups and not self._is_allowing_groups:
+            self._is_allowing_groups, state = True, replace(self.node_state, has_groups=True)
+
+            def written(status: Status) -> None:
+                self._is_allowing_groups = False
+                if status is Status.OK:
+                    self._table.set_node_state(self.node_state.merged(state))
+
+            record = LogRecord.control(RecordKind.NODE_STATE, state.encode())
+            record.on_done = written
+            self._pending.append(record)
+        return self.node_state.has_groups
 
     async def carry_states(self, ledger_ids: list[LedgerId]) -> bool:
         """Append the current states of the bookie and of these ledgers to the log again.

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import sys
 from collections.abc import AsyncIterator, Callable
 from itertools import count
 from typing import Final
@@ -41,7 +42,15 @@ from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
 from bookie.yielding import with_yields
-from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
+from ledger.wire import (
+    AddRequest,
+    ReadLacReply,
+    ReadLacRequest,
+    ReadReply,
+    ReadRequest,
+    Status,
+    add_singly,
+)
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -171,7 +180,7 @@ class BookieStorage:
     # adds
 
     def add(self, request: AddRequest, on_done: Callable[[Status], None]) -> None:
-        """Store an entry, and call `on_done` once with the outcome.
+        """Store an entry or a group of entries, and call `on_done` once with the outcome.
 
         The callback runs immediately if the add is refused or the entry is already durable.
         Otherwise it runs after the commit.
@@ -183,7 +192,7 @@ class BookieStorage:
             status = Status.UNKNOWN
         if status is not None:
             if status is not Status.OK:
-                self.counters.adds_refused += 1
+                self.counters.adds_refused += request.count
             on_done(status)
 
     def _accept(self, request: AddRequest, on_done: Callable[[Status], None]) -> Status | None:
@@ -198,7 +207,10 @@ class BookieStorage:
                 return Status.FENCED
             if ledger.latest_state.deleted:
                 return Status.NO_LEDGER
-        entry_id = request.entry_id
+        entry_id, count = request.entry_id, request.count
+        if count > 1 and (entry_id <= ledger.highest or not self.states.allows_groups()):
+            add_singly(request, self.add, on_done)  # each is compared with what is stored (R22)
+            return None
         body = request.body if type(request.body) is bytes else bytes(request.body)
         if entry_id <= ledger.highest:
             known = self._repeated(ledger, request, body, on_done)
@@ -221,13 +233,14 @@ class BookieStorage:
             request.last_add_confirmed,
             request.digest,
             body,
+            count,
         )
         record.is_message = not (request.recovery or request.state)
         record.on_done = on_done
-        ledger.recent[entry_id] = record
+        ledger.recent.update(dict.fromkeys(range(entry_id, entry_id + count), record))
         ledger.known = True
-        if entry_id > ledger.highest:
-            ledger.highest = entry_id
+        if (last := entry_id + count - 1) > ledger.highest:
+            ledger.highest = EntryId(last)
         ledger.in_flight += 1
         self.pending.append(record)
         return None
@@ -242,17 +255,17 @@ class BookieStorage:
         """
         recent = ledger.recent.get(request.entry_id)
         if recent is not None:
-            known = recent.body
+            known = recent
         else:
             found = self.index.locate(ledger.ledger_id, request.entry_id, 1, 0)
             if not found:
                 return _NEW
             try:
-                _, known = next(self.files.read(found))
+                known = LogRecord.copy_of(*next(self.files.read(found)))
             except CorruptRecord as error:
                 _log.warning("replacing a damaged entry: %s", error)
                 return _NEW
-        if known != body:
+        if next(known.entries(request.entry_id)).body != body:
             _log.error(
                 "ledger %d: entry %d exists with different content",
                 ledger.ledger_id,
@@ -351,21 +364,28 @@ class BookieStorage:
         if self.serving and name not in self._disk.names(name):
             self.pending.log_failed(DiskFailure(f"{name} was deleted while the bookie wrote to it"))
 
-    async def indexed_in(
-        self, file_id: FileId
-    ) -> AsyncIterator[tuple[LedgerId, EntryId, Location]]:
-        """Yield the file's entries according to the index, including damaged entries."""
+    async def indexed_in(self, file_id: FileId) -> AsyncIterator[tuple[LedgerId, range, Location]]:
+        """Yield the file's records and their entry ids according to the index, even if damaged."""
         for ledger_id in list(self.files.usage.in_file(file_id)):
-            first, last = 0, self.index.last_entry(ledger_id)
-            while first <= last:
-                found = self.index.locate(
-                    ledger_id, EntryId(first), _LOCATE_BATCH_SIZE, self._limits.max_read_bytes
-                )
-                for entry_id, location in enumerate(found, first):
-                    if location.file_id == file_id:
-                        yield ledger_id, EntryId(entry_id), location
-                first += len(found) or 1
-                await yield_to_loop()
+            async for entry_ids, location in self._indexed_records(ledger_id):
+                if location.file_id == file_id:
+                    yield ledger_id, entry_ids, location
+
+    async def _indexed_records(self, ledger_id: LedgerId) -> AsyncIterator[tuple[range, Location]]:
+        first, last = 0, self.index.last_entry(ledger_id)
+        entry_ids, current = range(0), None
+        while first <= last:
+            found = self.index.locate(ledger_id, EntryId(first), _LOCATE_BATCH_SIZE, sys.maxsize)
+            for entry_id, location in enumerate(found, first):
+                if location != current:
+                    if current is not None:
+                        yield entry_ids, current
+                    entry_ids, current = range(entry_id, entry_id), location
+                entry_ids = range(entry_ids.start, entry_id + 1)
+            first += len(found) or 1
+            await yield_to_loop()
+        if current is not None:
+            yield entry_ids, current
 
     async def ledger_ids(self) -> list[LedgerId]:
         """Return the sorted ids of the undeleted ledgers that have entries or a state here."""

@@ -29,6 +29,7 @@ The asyncio layer that runs them:
 Connections to bookies:
 
 - ``wire``, ``handshake``: the frames and the authentication
+- ``entry_group``: several entries in one add
 - ``bookie_client``, ``framed_client``: the client interface and its implementation
 - ``bookie_link``: the connection to one bookie
 

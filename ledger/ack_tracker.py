@@ -9,6 +9,8 @@ bookie, `behind_bytes` counts the confirmed bytes that each bookie has not ackno
 failed bookie, the tracker keeps only that count and no state per entry. Memory use therefore does
 not grow while a bookie is down.
 
+A group of entries is tracked as one, by the id of its first entry (R22).
+
 During an ensemble change or a close, the writer sets `frozen`. Acknowledgements are then counted,
 but the LAC does not advance (R6).
 """
@@ -26,6 +28,7 @@ class AckTracker:
 
     __slots__ = (
         "_acked",
+        "_counts",
         "_late",
         "_masks",
         "_sizes",
@@ -52,11 +55,13 @@ class AckTracker:
         self._acked: dict[int, int] = {}
         self._late: dict[int, int] = {}
         self._sizes: dict[int, int] = {}
+        self._counts: dict[int, int] = {}
 
-    def push(self, size_bytes: int) -> EntryId:
-        """Register a new entry and return its id."""
+    def push(self, size_bytes: int, count: int = 1) -> EntryId:
+        """Register a new entry, or a group of `count`, and return the first id."""
         entry_id = self.last_add_pushed + 1
-        self.last_add_pushed = entry_id
+        self.last_add_pushed += count
+        self._counts[entry_id] = count
         self._acked[entry_id] = 0
         self._sizes[entry_id] = size_bytes
         self.pending_bytes += size_bytes
@@ -97,7 +102,7 @@ class AckTracker:
                 break
             del acked[entry_id]
             self._confirm(entry_id, mask & ~acks)
-            entry_id += 1
+            entry_id += self._counts.pop(entry_id)
         self.last_add_confirmed = entry_id - 1
         return self.last_add_confirmed
 

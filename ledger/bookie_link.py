@@ -10,7 +10,8 @@ fails all pending requests with UNKNOWN. If a request times out and nothing was 
 meantime, the connection is considered dead and is closed.
 
 The first add in a turn of the event loop is sent alone. Further adds in the same turn share one
-frame, if the bookie supports that.
+frame, if the bookie supports that. A group is sent entry by entry unless the bookie is known to
+support groups.
 
 A firewall may drop an idle connection and silently discard later packets. So requests sent after an
 idle period are kept until any frame arrives. If none arrives soon, they are sent again on a new
@@ -27,7 +28,14 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ledger.handshake import ADD_BATCHES, NONCE_BYTES, STATE_ADDS, ClientHandshake, HandshakeState
+from ledger.handshake import (
+    ADD_BATCHES,
+    GROUP_ADDS,
+    NONCE_BYTES,
+    STATE_ADDS,
+    ClientHandshake,
+    HandshakeState,
+)
 from ledger.limits import BookieClientLimits
 from ledger.wire import (
     AddRequest,
@@ -35,6 +43,7 @@ from ledger.wire import (
     ReadLacReply,
     ReadReply,
     Status,
+    add_singly,
     decode_add_reply,
     decode_read_lac_reply,
     decode_read_reply,
@@ -121,7 +130,7 @@ class BookieLink:
         it was idle.
         """
         self._handshake: ClientHandshake | None = None
-        self._takes_state = self._takes_batches = False
+        self._takes_state = self._takes_batches = self._takes_groups = False
         self._batch: list[AddRequest] | None = None
         """The unsent adds with the latest request ids, or None if no batch is being collected."""
         self._batch_bytes = 0
@@ -146,6 +155,9 @@ class BookieLink:
 
     def submit_add(self, request: AddRequest, on_reply: Callable[[Status], None]) -> None:
         """Send an add. If it cannot be sent, `on_reply` receives UNKNOWN or OVERLOADED."""
+        if request.count > 1 and not (self._takes_groups and self.state is LinkState.READY):
+            add_singly(request, self.submit_add, on_reply)
+            return
         batch, size_bytes = self._batch, len(request.body)
         self._batch_bytes += size_bytes
         if batch is not None and self._batch_bytes <= BATCH_BYTES and len(batch) < BATCH_ADDS:
@@ -291,6 +303,7 @@ class BookieLink:
         self._backoff_s = 0.0
         self._takes_state = bool(handshake.features & STATE_ADDS)
         self._takes_batches = bool(handshake.features & ADD_BATCHES)
+        self._takes_groups = bool(handshake.features & GROUP_ADDS)
         early = self._early
         self._mark_alive()
         for parts in early:

@@ -13,6 +13,9 @@ The chain closes a ledger at its last add confirmed (LAC). Entries that are stil
 certainly not part of that ledger, and go to the next one in order. If another process closes the
 ledger first, their outcome is unknown and the chain is permanently fenced (M3).
 
+Entries that are appended in one turn of the event loop, or while `MAX_GROUPS_IN_FLIGHT` are in
+flight, are sent as one group (R22).
+
 A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
 past its limits (M8).
 """
@@ -22,13 +25,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
 from ledger.driver import LedgerStore, LedgerWriterHandle
+from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES
 from ledger.fresh_id import ReservedId
 from ledger.invariant import invariant
 from ledger.position import BEFORE_FIRST, Position
@@ -54,6 +58,8 @@ stored).
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it closes the ledger without them."""
+MAX_GROUPS_IN_FLIGHT: Final = 2
+"""With this many in flight, further entries wait for a confirmation or until they fill a group."""
 
 
 class ChainState(Enum):
@@ -107,9 +113,11 @@ class ChainRecorder(Protocol):
         """Return whether the topic's stored metadata lists the ledger, or True if unsure."""
 
 
-class _Pending(NamedTuple):
-    body: bytes
-    on_done: OnAppended
+class Room(NamedTuple):
+    """What the open ledger can still take. It is full once either number is 0 or less."""
+
+    entries: int = MAX_GROUP_ENTRIES
+    size_bytes: int = MAX_GROUP_BYTES
 
 
 @dataclass(slots=True)
@@ -134,20 +142,29 @@ class LedgerChain:
         ledgers: LedgerStore,
         quorums: Callable[[], Quorums],
         recorder: ChainRecorder,
-        is_full: Callable[[LedgerWriterHandle, float], bool],
+        room_in: Callable[[LedgerWriterHandle, float], Room],
         on_fenced: Callable[[LedgerError], None],
         properties: tuple[tuple[str, str], ...] = (),
     ) -> None:
-        """Create an idle chain. `properties` are stored in the metadata of each of its ledgers."""
+        """Create an idle chain. `properties` are stored in the metadata of each of its ledgers.
+
+        `room_in` gets the open ledger's writer, and the monotonic time at which it was opened.
+        """
         self._name = name
         self._properties = properties
         self._ledgers = ledgers
         self._quorums = quorums
         self._recorder = recorder
-        self._is_full = is_full
+        self._room_in = room_in
         self._on_fenced = on_fenced
-        self._pending: deque[_Pending] = deque()
-        self._sent = 0
+        self._pending: deque[tuple[bytes, OnAppended]] = deque()
+        self._in_flight: deque[int] = deque()
+        """The number of entries in each add that was sent. They are the oldest pending ones."""
+        self._unsent: list[bytes] = []
+        """The pending entries that follow those in flight, and are for the open ledger too."""
+        self._unsent_bytes = 0
+        self._flush_due = False
+        self._last_confirmed = BEFORE_FIRST
         self._ended: list[EndedLedger] = []
         self._record_waiters: list[asyncio.Future[None]] = []
         """Futures that complete once the closed ledgers are written to the topic record."""
@@ -186,42 +203,101 @@ class LedgerChain:
             error = self.error or LedgerClosed(f"{self._name} is closed")
             asyncio.get_running_loop().call_soon(on_done, error)
             return
-        self._pending.append(_Pending(body, on_done))
-        self.pending_bytes += len(body)
+        self._pending.append((body, on_done))
+        self.pending_bytes += (size_bytes := len(body))
         writer = self.writer
-        if self.state is ChainState.WRITING and writer is not None and not self._must_end:
-            self._send(writer, body)
-            if self._is_full(writer, self._opened_s) and self._ledgers.metadata_available:
-                self._roll_wanted = True
-                self._kick()
-        else:
+        if self.state is not ChainState.WRITING or writer is None or self._must_end:
             self._kick()
+            return
+        self._unsent.append(body)
+        self._unsent_bytes += size_bytes
+        if self._unsent_bytes >= MAX_GROUP_BYTES or not writer.takes_groups:
+            self._flush()
+        elif not self._flush_due and len(self._in_flight) < MAX_GROUPS_IN_FLIGHT:
+            self._flush_soon()
 
-    def _send(self, writer: LedgerWriterHandle, body: bytes) -> None:
-        self._sent += 1
+    def _flush_soon(self) -> None:
+        self._flush_due = True
+        asyncio.get_running_loop().call_soon(self._flush)
+
+    def _flush(self) -> None:
+        unsent, self._unsent, self._unsent_bytes, self._flush_due = self._unsent, [], 0, False
+        if unsent:
+            assert self.writer is not None
+            self._send(self.writer, unsent)
+
+    def _send(self, writer: LedgerWriterHandle, bodies: Iterable[bytes]) -> None:
+        """Send the entries in groups until the ledger is full. The rest is for the next ledger."""
+        group: list[bytes] = []
+        size_bytes, room = 0, self._group_room(writer)
+        for body in bodies:
+            if group and (
+                len(group) >= room.entries
+                or size_bytes >= room.size_bytes
+                or size_bytes + len(body) > MAX_GROUP_BYTES
+            ):
+                if not self._send_group(writer, group):
+                    return
+                group, size_bytes, room = [], 0, self._group_room(writer)
+            group.append(body)
+            size_bytes += len(body)
+        if group:
+            self._send_group(writer, group)
+
+    def _group_room(self, writer: LedgerWriterHandle) -> Room:
+        if not writer.takes_groups:
+            return Room(1)
+        room = self._room_in(writer, self._opened_s)
+        return (
+            Room(min(room.entries, MAX_GROUP_ENTRIES), room.size_bytes) if min(room) > 0 else Room()
+        )
+
+    def _send_group(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
+        """Return whether the ledger takes more entries."""
         try:
-            writer.add_nowait(body, self._added)
+            writer.add_group(group, self._added)
         except LedgerError:
-            self._sent -= 1  # the writer has just stopped, which is about to be handled
+            return False  # the writer has just stopped, which is about to be handled
+        self._in_flight.append(len(group))
+        if min(self._room_in(writer, self._opened_s)) > 0 or not self._ledgers.metadata_available:
+            return True
+        self._roll_wanted = True
+        self._kick()
+        return False
 
     def _added(self, result: EntryId | LedgerError) -> None:
-        """Handle the writer's result for the oldest entry in flight."""
-        self._sent -= 1
+        """Handle the writer's result for the oldest add in flight."""
+        count = self._in_flight.popleft()
         if isinstance(result, LedgerClosed):
-            return  # not stored: it stays in the queue for the next ledger
-        if self.state is ChainState.FENCED and not self._pending:
-            return  # fencing has already failed all pending appends
-        body, on_done = self._pending.popleft()
-        self.pending_bytes -= len(body)
-        if self._snapshot is not None and self._snapshot.covers:
-            self._snapshot.covers -= 1
+            return  # not stored: the entries stay in the queue for the next ledger
         if isinstance(result, LedgerError):
-            on_done(result)
+            self._complete([result] * count)
             return
         assert self.writer is not None
-        if not self._sent:
+        ledger_id = self.writer.ledger_id
+        places = [
+            Position(ledger_id, EntryId(one)) for one in range(result - count + 1, result + 1)
+        ]
+        in_order = places[0] > self._last_confirmed
+        invariant(in_order, "I5", "an entry was confirmed after a later entry")
+        self._last_confirmed = places[-1]
+        if self._unsent and not self._flush_due:
+            self._flush_soon()
+        if not self._in_flight:
             self._wake.set()
-        on_done(Position(self.writer.ledger_id, result))
+        self._complete(places)
+
+    def _complete(self, results: Iterable[Position | LedgerError]) -> None:
+        """Call the callbacks of the oldest pending entries."""
+        pending = self._pending
+        for result in results:
+            if not pending:
+                return  # a callback has fenced the chain, which failed the others
+            body, on_done = pending.popleft()
+            self.pending_bytes -= len(body)
+            if self._snapshot is not None and self._snapshot.covers:
+                self._snapshot.covers -= 1
+            on_done(result)
 
     # -- rollover, snapshots and closing -------------------------------------------------------
 
@@ -301,6 +377,7 @@ class LedgerChain:
             return
         self._move(ChainState.FENCED)
         self.error = error
+        self._unsent.clear()
         self._cancel_bookies()
         if self.writer is not None:
             self.writer.abandon(str(error))
@@ -389,12 +466,15 @@ class LedgerChain:
         self._fail_pending(self.error)
 
     async def _end_ledger(self, writer: LedgerWriterHandle) -> None:
+        self._flush()
         self._move(ChainState.ENDING)
         await self._drained(writer)
         last_entry = await writer.close()
         if self.state is ChainState.FENCED:
             return
-        invariant(self._sent == 0, "M3", "entries are still in flight after the ledger was closed")
+        invariant(
+            not self._in_flight, "M3", "entries are still in flight after the ledger was closed"
+        )
         self.writer = None
         self._roll_wanted = self._stuck = False
         self.last_ended = EndedLedger(writer.ledger_id, last_entry + 1, writer.length_bytes)
@@ -409,7 +489,7 @@ class LedgerChain:
         to free space.
         """
         loop, retry_s = asyncio.get_running_loop(), self._ledgers.limits.bookies_retry_s
-        while self._sent and not self._stuck and self.state is ChainState.ENDING:
+        while self._in_flight and not self._stuck and self.state is ChainState.ENDING:
             if self._close_timed_out or (
                 not self._close_wanted and writer.blocked_reason is not None
             ):
@@ -475,11 +555,7 @@ class LedgerChain:
             return
         # Entries after the requested snapshot must not go into a ledger that it replaces.
         count = len(self._pending) if self._snapshot is None else self._snapshot.covers
-        for pending in islice(self._pending, count):
-            self._send(writer, pending.body)
-            if self._is_full(writer, self._opened_s):
-                self._roll_wanted = True  # the rest is for the next ledger
-                break
+        self._send(writer, (body for body, _ in islice(self._pending, count)))
 
     def _writer_stopped(self, error: LedgerError) -> None:
         if not isinstance(error, LedgerClosed):

@@ -45,6 +45,7 @@ from metadata.ledgers import (
     LedgerRepository,
     LedgerState,
 )
+from metadata.levels import ENTRY_GROUPS, LEVEL, SteadyLevel
 from metadata.restorations import Restorations
 from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -146,6 +147,19 @@ class LedgerStore:
         self.fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
+        self.broker_level: Callable[[], int] = lambda: LEVEL
+        """Returns the newest format version that all brokers can read."""
+        self._steady_level = SteadyLevel(clock)
+        self._follow_bookies()
+        bookies.on_change(self._follow_bookies)
+
+    def _follow_bookies(self) -> None:
+        self._steady_level.update(self.bookies.all())
+
+    @property
+    def level(self) -> int:
+        """The newest format version that all bookies and brokers can read."""
+        return min(self._steady_level.update(self.bookies.all()), self.broker_level())
 
     async def create(
         self,
@@ -180,6 +194,7 @@ class LedgerStore:
             self.bookies,
             self.clock,
             self.limits,
+            allows_groups=self.level >= ENTRY_GROUPS,
         )
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:

@@ -41,7 +41,9 @@ Topic state includes consumers' acknowledgements. A bookie reserves disk space f
 """
 ADD_BATCHES: Final = 2
 """The handshake feature bit for ADD_BATCH frames. It implies `STATE_ADDS`."""
-FEATURES: Final = STATE_ADDS | ADD_BATCHES
+GROUP_ADDS: Final = 4
+"""The handshake feature bit for adds of a group of entries. It implies `ADD_BATCHES`."""
+FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS
 """The optional protocol features that this version supports, as a bit mask.
 
 A connection uses only the features that both sides support.

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended
+from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.compacted_store import CompactedStore
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
@@ -85,7 +85,7 @@ class ManagedLog(LogPositions):
             ledgers,
             lambda: self._policy.quorums,
             self,
-            self._is_full,
+            self._room_in,
             self._fence,
         )
         self.last_confirmed = _last_of(owned.record)
@@ -273,19 +273,18 @@ class ManagedLog(LogPositions):
 
         def done(result: Position | LedgerError) -> None:
             if isinstance(result, Position):
-                in_order = result > self.last_confirmed
-                invariant(in_order, "I5", "an entry was confirmed after a later entry")
                 self.last_confirmed = result
             on_done(result)
 
         self._chain.append(body, done)
 
-    def _is_full(self, writer: LedgerWriterHandle, opened_s: float) -> bool:
+    def _room_in(self, writer: LedgerWriterHandle, opened_s: float) -> Room:
         policy = self._policy
-        return (
-            writer.last_add_pushed + 1 >= policy.max_ledger_entries
-            or writer.length_bytes + writer.pending_bytes >= policy.max_ledger_bytes
-            or (self._clock.monotonic_s() - opened_s) * 1000 >= policy.max_ledger_age_ms
+        if (self._clock.monotonic_s() - opened_s) * 1000 >= policy.max_ledger_age_ms:
+            return Room(0, 0)
+        return Room(
+            policy.max_ledger_entries - writer.last_add_pushed - 1,
+            policy.max_ledger_bytes - writer.length_bytes - writer.pending_bytes,
         )
 
     async def roll(self) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended
+from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.log_entry import LogEntry
@@ -92,7 +92,7 @@ class ScheduleLog:
                 self._ledgers,
                 self._quorums,
                 self,
-                _is_full,
+                _room_in,
                 self._on_fenced,
             )
 
@@ -266,5 +266,5 @@ class ScheduleLog:
         return [LogEntry(Position(ledger_id, entry.entry_id), entry.body) for entry in entries]
 
 
-def _is_full(writer: LedgerWriterHandle, opened_s: float) -> bool:
-    return writer.length_bytes + writer.pending_bytes >= MAX_LEDGER_BYTES
+def _room_in(writer: LedgerWriterHandle, opened_s: float) -> Room:
+    return Room(size_bytes=MAX_LEDGER_BYTES - writer.length_bytes - writer.pending_bytes)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended
+from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.quorum import Quorums
@@ -55,7 +55,7 @@ class StateLog:
             ledgers,
             quorums,
             self,
-            _is_full,
+            _room_in,
             on_fenced,
             STATE_PROPERTIES,
         )
@@ -178,6 +178,6 @@ def _with_state_ledger(
     return replace(record, state_ledgers=(*kept, opened))
 
 
-def _is_full(writer: LedgerWriterHandle, opened_s: float) -> bool:
-    """Return False, because a state ledger grows until a snapshot replaces it."""
-    return False
+def _room_in(writer: LedgerWriterHandle, opened_s: float) -> Room:
+    """A state ledger is never full. It grows until a snapshot replaces it."""
+    return Room()

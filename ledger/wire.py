@@ -2,7 +2,8 @@
 
     frame body   u8 kind | u64 request id | payload            all integers big-endian
     ADD          u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest | body
-                 flags: 1 recovery, 2 state (only on links that agreed on it, see the handshake)
+                 flags: 1 recovery, 2 state, 4 the body is a group (`ledger.entry_group`); the
+                 last two only on links that agreed on them, see the handshake
     ADD_BATCH    u32 count | count x (u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest |
                  u32 length) | bodies       `count` adds with consecutive request ids; only on
                  links that agreed on it
@@ -24,10 +25,12 @@ import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from itertools import pairwise
 from typing import Final
 
 from crc32c import crc32c
 
+from ledger.entry_group import encode_group, entry_offsets, group_count, table_bytes
 from magnetar.errors import InvalidFrame
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 from magnetar.runtime.network import Buffer
@@ -93,25 +96,32 @@ _DIGEST = struct.Struct(">QqqI")
 
 _RECOVERY_FLAG = 1
 _STATE_FLAG = 2
+_GROUP_FLAG = 4
+_ADD_FLAGS: Final = _RECOVERY_FLAG | _STATE_FLAG | _GROUP_FLAG
 _FLAGS_AT: Final = _ADD.size - 5
 _FENCE_FLAG = 1
 _STATUSES: Final = {int(status): status for status in Status}
 
 
 def entry_digest(
-    ledger_id: LedgerId, entry_id: EntryId, last_add_confirmed: EntryId, body: Buffer
+    ledger_id: LedgerId,
+    entry_id: EntryId,
+    last_add_confirmed: EntryId,
+    body: Buffer,
+    count: int = 1,
 ) -> int:
     """Return the CRC32C of the entry's ids, LAC and body.
 
-    The ids are included so that a body stored under the wrong id fails the check.
+    The ids are included so that a body stored under the wrong id fails the check. So is the
+    `count` of a group, which therefore cannot pass as one entry.
     """
     place = _DIGEST.pack(ledger_id, entry_id, last_add_confirmed, len(body))
-    return crc32c(body, crc32c(place))
+    return crc32c(body, crc32c(place, count - 1))
 
 
 @dataclass(slots=True)
 class AddRequest:
-    """A request to store one entry.
+    """A request to store one entry, or a group of `count` entries from `entry_id` on.
 
     `recovery` marks an add by ledger recovery, which even a fenced ledger accepts (R9). `state`
     marks an add of topic state, such as consumers' acknowledgements. A nearly full bookie still
@@ -128,6 +138,7 @@ class AddRequest:
     body: Buffer
     digest: int
     state: bool = False
+    count: int = 1
 
     @classmethod
     def make(
@@ -143,11 +154,68 @@ class AddRequest:
         digest = entry_digest(ledger_id, entry_id, last_add_confirmed, body)
         return cls(ledger_id, entry_id, last_add_confirmed, recovery, body, digest, state)
 
+    @classmethod
+    def of_entries(
+        cls,
+        ledger_id: LedgerId,
+        first_entry_id: EntryId,
+        last_add_confirmed: EntryId,
+        entries: Sequence[Buffer],
+        state: bool = False,
+    ) -> AddRequest:
+        """Create the request for a writer's next entries. Several make a group."""
+        count = len(entries)
+        body = entries[0] if count == 1 else encode_group(entries)
+        digest = entry_digest(ledger_id, first_entry_id, last_add_confirmed, body, count)
+        return cls(ledger_id, first_entry_id, last_add_confirmed, False, body, digest, state, count)
+
+    @property
+    def entry_bytes(self) -> int:
+        """The total size of the entries."""
+        return len(self.body) - table_bytes(self.count)
+
     def verify(self) -> bool:
         """Return whether the digest is correct."""
         return self.digest == entry_digest(
-            self.ledger_id, self.entry_id, self.last_add_confirmed, self.body
+            self.ledger_id, self.entry_id, self.last_add_confirmed, self.body, self.count
         )
+
+    def singles(self) -> list[AddRequest]:
+        """Return one request for each entry. Verify a received group first."""
+        if self.count == 1:
+            return [self]
+        places = enumerate(pairwise(entry_offsets(self.body, self.count)), self.entry_id)
+        return [
+            AddRequest.make(
+                self.ledger_id,
+                EntryId(entry_id),
+                self.last_add_confirmed,
+                self.body[start:end],
+                self.recovery,
+                self.state,
+            )
+            for entry_id, (start, end) in places
+        ]
+
+
+OnStatus = Callable[[Status], None]
+
+
+def add_singly(
+    group: AddRequest, add: Callable[[AddRequest, OnStatus], None], on_done: OnStatus
+) -> None:
+    """Add each entry of a group by itself. Report the first failure, or OK once all are stored."""
+    left = group.count
+
+    def added(status: Status) -> None:
+        nonlocal left
+        if left:
+            left = left - 1 if status is Status.OK else 0
+            if not left:
+                on_done(status)
+
+    for one in group.singles():
+        add(one, added)
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,9 +289,6 @@ Message = AddRequest | AddReply | ReadRequest | ReadReply | ReadLacRequest | Rea
 
 def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
     """Encode an add as a header and a body, so that the body is not copied for each bookie."""
-    flags = _RECOVERY_FLAG if request.recovery else 0
-    if request.state:
-        flags |= _STATE_FLAG
     return (
         _ADD.pack(
             Kind.ADD,
@@ -231,11 +296,15 @@ def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
             request.ledger_id,
             request.entry_id,
             request.last_add_confirmed,
-            flags,
+            _flags(request),
             request.digest,
         ),
         request.body,
     )
+
+
+def _flags(add: AddRequest) -> int:
+    return add.recovery * _RECOVERY_FLAG | add.state * _STATE_FLAG | (add.count > 1) * _GROUP_FLAG
 
 
 def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
@@ -269,7 +338,7 @@ def encode_add_batch(first_request_id: int, requests: Sequence[AddRequest]) -> l
             one.ledger_id,
             one.entry_id,
             one.last_add_confirmed,
-            one.recovery * _RECOVERY_FLAG | one.state * _STATE_FLAG,
+            _flags(one),
             one.digest,
             len(one.body),
         )
@@ -306,13 +375,14 @@ def _checked_add(
     digest: int,
     body: memoryview,
 ) -> AddRequest:
-    if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~(_RECOVERY_FLAG | _STATE_FLAG):
+    if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~_ADD_FLAGS:
         raise InvalidFrame(
             f"invalid ADD frame: a field is out of range (entry id {entry_id}, last add confirmed"
             f" {confirmed}, flags {flags})"
         )
     recovery, state = flags & _RECOVERY_FLAG != 0, flags & _STATE_FLAG != 0
-    return AddRequest(ledger_id, entry_id, confirmed, recovery, body, digest, state)
+    count = group_count(body) if flags & _GROUP_FLAG else 1
+    return AddRequest(ledger_id, entry_id, confirmed, recovery, body, digest, state, count)
 
 
 def encode_add_reply(first_request_id: int, status: Status, count: int = 1) -> bytes:

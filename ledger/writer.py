@@ -84,7 +84,7 @@ class Target(NamedTuple):
 
 
 class SendAdd(NamedTuple):
-    """Send one entry to these bookies."""
+    """Send one entry or group to these bookies."""
 
     request: AddRequest
     targets: tuple[Target, ...]
@@ -148,6 +148,8 @@ class LedgerWriter:
         self.version = version
         self.state = WriterState.OPEN
         self.length_bytes = 0
+        self.is_striped = metadata.ensemble_size > metadata.write_quorum
+        """Whether consecutive entries go to different bookies."""
         self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
         self._acks = AckTracker(self._quorums)
         self._placement = placement
@@ -205,19 +207,19 @@ class LedgerWriter:
 
     # -- entries -------------------------------------------------------------------------------
 
-    def add(self, body: Buffer) -> SendAdd:
-        """Accept the next entry, and return the effect that sends it.
+    def add(self, *entries: Buffer) -> SendAdd:
+        """Accept the next entry or group of entries, and return the effect that sends it.
 
         Raises LedgerClosed unless the state is OPEN or CHANGING.
         """
         if self.state is not WriterState.OPEN and self.state is not WriterState.CHANGING:
             raise LedgerClosed(f"ledger {self.metadata.ledger_id} is {self.state.value}")
-        acks = self._acks
-        length = len(body)
-        confirmed = acks.last_add_confirmed
-        entry_id = acks.push(length)
-        request = AddRequest.make(
-            self.metadata.ledger_id, entry_id, EntryId(confirmed), body, state=self._is_state
+        acks, count = self._acks, len(entries)
+        invariant(count == 1 or not self.is_striped, "R22", "a striped ledger cannot have a group")
+        confirmed = EntryId(acks.last_add_confirmed)
+        entry_id = acks.push(sum(map(len, entries)), count)
+        request = AddRequest.of_entries(
+            self.metadata.ledger_id, entry_id, confirmed, entries, self._is_state
         )
         self._unstored[entry_id] = request
         return SendAdd(request, self._targets[entry_id % acks.ensemble_size])
@@ -253,9 +255,10 @@ class LedgerWriter:
         confirmed = acks.advance()
         if confirmed == before:
             return NOTHING
-        unstored = self._unstored
-        for entry_id in range(before + 1, confirmed + 1):
-            self.length_bytes += len(unstored.pop(entry_id).body)
+        while before < confirmed:
+            stored = self._unstored.pop(before + 1)
+            self.length_bytes += stored.entry_bytes
+            before += stored.count
         complete = Complete(EntryId(confirmed))
         limit = self._slow_limit_bytes
         if max(acks.behind_bytes) <= limit:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from ledger.bookie_client import BookieClient
@@ -43,8 +43,8 @@ from metadata.ledgers import LedgerMetadata
 OnAdded = Callable[[EntryId | LedgerError], None]
 """The callback of an add. Callbacks run once each, in the order of the adds.
 
-The argument is the entry's id, LedgerClosed (certainly not stored) or LedgerFenced (outcome
-unknown).
+The argument is the id of the add's last entry, LedgerClosed (certainly not stored) or LedgerFenced
+(outcome unknown).
 """
 
 _log = logging.getLogger(__name__)
@@ -63,7 +63,11 @@ class LedgerWriterHandle:
         directory: BookieDirectory,
         clock: Clock,
         limits: LedgerLimits,
+        *,
+        allows_groups: bool = False,
     ) -> None:
+        self.takes_groups = allows_groups and not core.is_striped
+        """Whether `add_group` may be given several entries (R22)."""
         self._max_fragments = limits.max_fragments
         self._overload = Overload(clock, limits, self._send_held)
         self._core = core
@@ -72,8 +76,7 @@ class LedgerWriterHandle:
         self._range_reader = range_reader
         self._health = health
         self._directory = directory
-        self._waiting: deque[OnAdded] = deque()
-        self._last_notified = -1
+        self._waiting: deque[tuple[EntryId, OnAdded]] = deque()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._record_changed = False
@@ -170,10 +173,14 @@ class LedgerWriterHandle:
 
         Raises LedgerClosed or LedgerFenced if the ledger accepts no more entries.
         """
+        self.add_group((body,), on_done)
+
+    def add_group(self, entries: Sequence[Buffer], on_done: OnAdded) -> None:
+        """Like `add_nowait`, for consecutive entries that share one add and one callback."""
         if self._stopped is not None:
             raise self._stopped
-        send = self._core.add(body)
-        self._waiting.append(on_done)
+        send = self._core.add(*entries)
+        self._waiting.append((EntryId(send.request.entry_id + len(entries) - 1), on_done))
         self._send(send)
 
     async def add(self, body: Buffer) -> EntryId:
@@ -265,9 +272,9 @@ class LedgerWriterHandle:
         A callback may add entries or stop this writer.
         """
         waiting = self._waiting
-        while waiting and self._last_notified < last_entry:
-            self._last_notified += 1
-            waiting.popleft()(EntryId(self._last_notified))
+        while waiting and waiting[0][0] <= last_entry:
+            entry_id, on_done = waiting.popleft()
+            on_done(entry_id)
 
     def _stop(self, error: LedgerError) -> None:
         self._stopped = error
@@ -277,7 +284,7 @@ class LedgerWriterHandle:
         if self._timer is not None:
             self._timer.cancel()
         while self._waiting:
-            self._waiting.popleft()(error)
+            self._waiting.popleft()[1](error)
         if not self._end.done():
             if self._core.state is WriterState.CLOSED:
                 self._end.set_result(None)

@@ -95,6 +95,8 @@ TENANT_LIMITS: Final = 13
 """The format version from which tenants store limits, and brokers obey them."""
 RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
+ENTRY_GROUPS: Final = 13
+"""The format version from which bookies store several entries in one record."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -90,11 +90,12 @@ class DiskCheck:
         storage = self._storage
         storage.indexer.write_all()
         storage.indexer.evict(0)  # the bookie would treat a cached entry as intact on disk
-        async for ledger_id, entry_id, location in storage.indexed_in(file_id):
+        async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
             if storage.files.is_damaged(location):
                 with suppress(LedgerError, InvalidFrame):  # then the file stays
                     metadata, _ = await self._parts.records.get(ledger_id)
-                    entry = Copy(
-                        self._bookie_id, entry_id, entry_id, slot=0, ensemble_size=1, write_quorum=1
+                    first, last = entry_ids[0], entry_ids[-1]
+                    entries = Copy(
+                        self._bookie_id, first, last, slot=0, ensemble_size=1, write_quorum=1
                     )
-                    await self._parts.copier.fill(metadata, [entry])
+                    await self._parts.copier.fill(metadata, [entries])

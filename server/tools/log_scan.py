@@ -10,6 +10,7 @@ from bookie.ledger_state import LedgerState
 from bookie.log_files import LogFiles, file_name, is_run
 from bookie.record import LOG_START, FileId, LogPosition, RecordKind, parse_files
 from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
+from ledger.entry_group import table_bytes
 from magnetar.errors import InvalidArgument
 from magnetar.ids import LedgerId
 from magnetar.runtime.file_disk import FileDisk
@@ -114,6 +115,8 @@ class _Scan:
             what = "a state record"
             if header.kind == RecordKind.ADD:
                 what = f"entry {header.entry_id} of ledger {header.ledger_id}"
+                if header.more_entries:
+                    what = f"the group of {len(header.entry_ids)} entries from {what}"
             self._problems[LogPosition(commit.file_id, record.offset)] = f"{what} is damaged"
 
     def _record(self, record: FoundRecord) -> None:
@@ -122,9 +125,9 @@ class _Scan:
             self._listed = parse_files(record.body)
         elif header.kind == RecordKind.ADD:
             ledger = self._ledger(header.ledger_id)
-            ledger.entries += 1
-            ledger.size_bytes += header.length
-            ledger.last_entry = max(ledger.last_entry, header.entry_id)
+            ledger.entries += len(header.entry_ids)
+            ledger.size_bytes += header.length - table_bytes(len(header.entry_ids))
+            ledger.last_entry = max(ledger.last_entry, header.entry_ids[-1])
         elif header.kind == RecordKind.LEDGER_STATE:
             ledger, state = self._ledger(header.ledger_id), LedgerState.decode(record.body)
             ledger.fenced |= state.fenced

@@ -68,14 +68,10 @@ class MemoryBookie:
         ledger = self.ledger(request.ledger_id)
         if ledger.fenced and not request.recovery:
             return Status.FENCED
-        known = ledger.entries.get(request.entry_id)
-        body = bytes(request.body)
-        if known is not None and known.body != body:
-            return Status.BODY_CONFLICT
-        if known is None:
-            ledger.entries[request.entry_id] = StoredEntry(
-                request.entry_id, request.last_add_confirmed, body, request.digest
-            )
+        for one in request.singles():
+            stored = StoredEntry(one.entry_id, one.last_add_confirmed, bytes(one.body), one.digest)
+            if ledger.entries.setdefault(one.entry_id, stored).body != stored.body:
+                return Status.BODY_CONFLICT
         ledger.last_add_confirmed = max(ledger.last_add_confirmed, request.last_add_confirmed)
         return Status.OK
 

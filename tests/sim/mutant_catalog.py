@@ -264,7 +264,7 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         (
             "bookie/replay.py",
-            "self._outcome.corrupt_entries.append((ledger_id, header.entry_id))",
+            "self._outcome.corrupt_entries += [(ledger_id, one) for one in damaged]",
             "return",
         ),
         workload="log",
@@ -348,12 +348,12 @@ CATALOG: tuple[Mutant, ...] = (
         "the position stored with the index runs ahead of its contents",
         (
             "bookie/indexer.py",
-            "        pairs = self._count(batch)\n",
+            "        pairs = self._count(batch, sums)\n",
             "        for item in reversed(waiting):\n"
             "            if isinstance(item, LogPosition):\n"
             "                batch.position = item\n"
             "                break\n"
-            "        pairs = self._count(batch)\n",
+            "        pairs = self._count(batch, sums)\n",
         ),
         workload="log",
     ),
@@ -420,13 +420,46 @@ CATALOG: tuple[Mutant, ...] = (
         ),
     ),
     _mutant(
+        "group_indexed_by_its_first_entry",
+        "R22: the other entries of a group are absent once they have left the cache",
+        ("bookie/indexer.py", "item.entry_ids, location", "item.entry_ids[:1], location"),
+        workload="log",
+    ),
+    _mutant(
+        "group_replayed_as_its_first_entry",
+        "R22: the other entries of a group are absent after a restart",
+        ("bookie/replay.py", "[int] = header.entry_ids", "[int] = header.entry_ids[:1]"),
+        workload="log",
+    ),
+    _mutant(
+        "group_moved_as_its_first_entry",
+        "R22: after a compaction, the other entries of a group point into a deleted file",
+        ("bookie/compaction.py", "one.offset, one.entry_ids)", "one.offset, one.entry_ids[:1])"),
+        workload="log",
+    ),
+    _mutant(
+        "group_in_striped_ledger",
+        "R22: a group goes to the write set of its first entry, though the others have their own",
+        ("ledger/writer.py", "metadata.ensemble_size > metadata.write_quorum", "False"),
+        workload="log",
+    ),
+    _mutant(
+        "split_group_confirmed_by_its_first_entry",
+        "R22: a group that is added entry by entry counts as stored once one entry is",
+        (
+            "ledger/wire.py",
+            "    for one in group.singles():\n",
+            "    left = 1\n    for one in group.singles()[:1]:\n",
+        ),
+        workload="log",
+    ),
+    _mutant(
         "pending_added_out_of_order",
         "M3: after a ledger failed its pending entries are added again in another order",
         (
             "ledger/chain.py",
-            "        for pending in islice(self._pending, count):\n            self._send(",
-            "        self._pending.reverse()\n"
-            "        for pending in islice(self._pending, count):\n            self._send(",
+            "        self._send(writer, (body for",
+            "        self._pending.reverse()\n        self._send(writer, (body for",
         ),
         workload="log",
     ),

@@ -29,7 +29,9 @@ TORN_TAIL = "torn tail"
 FENCE_OF_UNKNOWN = "fence of an unknown ledger"
 ROLL = "roll"
 TOO_FEW_BOOKIES = "write with too few bookies"
+GROUP = "add of a group of entries"
 REQUIRED = (
+    GROUP,
     ACK_DURING_ENSEMBLE_CAS,
     RECOVERY_BESIDE_WRITER,
     TORN_TAIL,
@@ -114,6 +116,7 @@ class RareStates:
     # --- bookie calls -----------------------------------------------------------------------
     def add_sent(self, host: str, bookie: str, request: AddRequest) -> None:
         self.adds_in_flight[host] += 1
+        self.counts[GROUP] += request.count > 1
         recoverer = self._recovering.get(request.ledger_id)
         if recoverer is not None and recoverer != host and not request.recovery:
             self.counts[RECOVERY_BESIDE_WRITER] += 1
@@ -175,7 +178,8 @@ class RecordingClient:
     ) -> None:
         rare, host = self._rare, self._host
         rare.add_sent(host, bookie, request)
-        self._world.on_add(host, request)
+        for one in request.singles():
+            self._world.on_add(host, one)
 
         def replied(status: Status) -> None:
             rare.add_done(host, bookie, request, status)

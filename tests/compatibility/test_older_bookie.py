@@ -1,0 +1,47 @@
+"""A real bookie of release 0.3.0 refuses a disk that has groups, and leaves it as it is."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+
+import pytest
+
+from demo.cluster import READY, ROOT, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import ProcessFailed, start, stop
+from magnetar import Client, InitialPosition
+
+pytestmark = pytest.mark.slow
+
+
+async def test_going_back_is_refused_and_loses_nothing(tmp_path):
+    def started(name: str, **variables):
+        command = magnetar("standalone", f"--data={tmp_path / 'data'}", f"--port={port}")
+        command.append(f"--http-port={free_port()}")
+        child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **variables})
+        children.append(child)
+        child.wait_until_ready(READY)
+
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    port, children = free_port(), []
+    try:
+        started("first")
+        async with Client(f"magnetar://{LOOPBACK}:{port}") as client:
+            await client.admin.topics.create("t")
+            await client.admin.subscriptions.create("t", "s")
+            producers = [await client.create_producer("t") for _ in range(10)]
+            for _ in range(5):
+                await asyncio.gather(*(one.send(b"x") for one in producers))
+        children[-1].kill()
+
+        with pytest.raises(ProcessFailed, match="unsupported format"):
+            started("older", PYTHONPATH=f"{tmp_path}:{tmp_path / 'client'}", PYTHONSAFEPATH="1")
+
+        started("again")
+        async with Client(f"magnetar://{LOOPBACK}:{port}") as client:
+            reader = await client.create_reader("t", InitialPosition.Earliest)
+            assert [(await reader.read_next(30_000)).data for _ in range(50)] == [b"x"] * 50
+    finally:
+        stop(children)

@@ -1,0 +1,177 @@
+"""What reaches a log together is one add per bookie, and each entry keeps its id (R22)."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from ledger import handshake
+from ledger.chain import MAX_GROUPS_IN_FLIGHT
+from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES, encode_group, group_count
+from ledger.managed_log import LogPolicy
+from ledger.quorum import Quorums
+from ledger.wire import AddRequest, Status
+from magnetar.errors import InvalidFrame, LedgerFenced
+from metadata.levels import ENTRY_GROUPS
+from tests.ledger.cluster import Results, append, cluster, read_all, until
+from tests.ledger.test_framed_client import K1, LEDGER, ScriptedBookie, client
+
+BODIES = [b"%d" % number for number in range(10)]
+
+
+@pytest.fixture
+async def made():
+    async with cluster("k1", "k2", "k3") as one:
+        await one.create_topic()
+        yield one
+
+
+def counts(made, bookie: str = "k1") -> list[int]:
+    return [add.count for name, add in made.bookies.adds if name == bookie]
+
+
+async def test_entries_of_one_turn_are_one_add(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+
+    places = await append(log, *BODIES)
+    results = Results()
+    for one in BODIES:
+        log.state.append(one, results)
+    await results.wait(10)
+
+    assert counts(made) == [1, 10, 10]
+    assert [one.entry_id for one in places] == [*range(1, 11)]
+    assert log.size_bytes == 15
+    assert await read_all(log) == [b"first", *BODIES]
+
+
+async def test_entries_wait_only_while_groups_are_in_flight_and_their_own_is_not_full(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+    made.bookies["k1"].held = made.bookies["k2"].held = True
+    results = Results()
+    for one in BODIES:
+        log.append(one, results)
+        await asyncio.sleep(0)
+    assert counts(made) == [1] * (1 + MAX_GROUPS_IN_FLIGHT)
+
+    log.append(bytes(MAX_GROUP_BYTES), results)
+    assert counts(made)[-2:] == [10 - MAX_GROUPS_IN_FLIGHT, 1]
+    for _ in range(MAX_GROUP_ENTRIES + 1):
+        log.append(b"", results)
+    made.bookies["k1"].release()
+
+    await results.wait(12 + MAX_GROUP_ENTRIES)
+    assert counts(made)[-2:] == [MAX_GROUP_ENTRIES, 1]
+    assert results.all == sorted(results.all)
+
+
+@pytest.mark.parametrize("limit", [{"max_ledger_entries": 4}, {"max_ledger_bytes": 4}])
+async def test_a_group_ends_with_its_ledger(made, limit) -> None:
+    log, _ = await made.open_log(policy=LogPolicy(Quorums(3, 3, 2), **limit))
+
+    places = await append(log, *BODIES)
+
+    assert [one.entry_id for one in places] == [0, 1, 2, 3, 0, 1, 2, 3, 0, 1]
+    assert counts(made) == [4, 4, 2]
+
+
+async def test_a_roll_includes_the_entries_that_wait_for_their_group(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+    log.append(b"second", Results())
+
+    await log.roll()
+
+    assert [one.entries for one in log.record.ledgers] == [2]
+
+
+async def test_a_striped_ledger_has_no_groups(made) -> None:
+    log, _ = await made.open_log(policy=LogPolicy(Quorums(3, 2, 2)))
+
+    await append(log, *BODIES)
+
+    assert {add.count for _, add in made.bookies.adds} == {1}
+    assert await read_all(log) == BODIES
+
+
+@pytest.mark.parametrize("older", ["broker", "bookie", "stopped bookie"])
+async def test_there_are_no_groups_during_an_upgrade(made, older) -> None:
+    store = made.new_store()
+    assert (await store.create(Quorums())).takes_groups
+    if older == "broker":
+        store.broker_level = lambda: ENTRY_GROUPS - 1
+    else:
+        old = replace(made.directory.get("k1"), bookie_id="old", level=ENTRY_GROUPS - 1)
+        await made.repository.register(old)
+        await until(lambda: made.directory.get("old"))
+        if older == "stopped bookie":
+            await made.unregister("old")
+
+    assert not (await store.create(Quorums())).takes_groups
+
+
+async def test_a_replacement_gets_the_whole_group_and_a_new_owner_its_entries(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+    made.bookies.bookies["k4"] = type(made.bookies["k1"])()
+    await made.register("k4")
+    made.bookies["k1"].down = made.bookies["k2"].held = True
+
+    await append(log, *BODIES)
+    made.bookies["k2"].release()
+    successor, _ = await made.open_log("b2")
+
+    assert counts(made, "k4")[0] == 10
+    assert await read_all(successor) == [b"first", *BODIES]
+
+
+async def test_a_callback_that_fences_the_log_fails_the_later_entries_in_order(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+    got = []
+
+    def done(number: int, result) -> None:
+        got.append((number, isinstance(result, LedgerFenced)))
+        if number == 1:
+            log.abandon("a test")
+
+    for number in range(6):
+        log.append(b"x", lambda result, number=number: done(number, result))
+        if number == 3:
+            await asyncio.sleep(0)
+    await until(lambda: len(got) >= 6)
+
+    assert got == [(number, number > 1) for number in range(6)]
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_an_older_bookie_gets_single_entries(monkeypatch, is_older) -> None:
+    if is_older:
+        monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~handshake.GROUP_ADDS)
+    bookie = ScriptedBookie()
+    calls, seen, store = client(bookie), [], bookie.storage.add
+    bookie.storage.add = lambda add: seen.append(add.count) or store(add)
+
+    for first in (0, 3):  # before and after the handshake
+        assert (
+            await calls.add(K1, AddRequest.of_entries(LEDGER, first, -1, BODIES[:3])) is Status.OK
+        )
+    bookie.storage.script.extend([Status.OK, Status.READ_ONLY][not is_older :])
+    refused = await calls.add(K1, AddRequest.of_entries(LEDGER, 6, -1, BODIES[:3]))
+    await calls.close()
+
+    assert seen == ([1] * 9 if is_older else [1, 1, 1, 3, 3])
+    assert refused is Status.READ_ONLY
+
+
+@pytest.mark.parametrize(
+    "body",
+    [b"", encode_group([b"one"]), encode_group(BODIES)[:-1], encode_group(BODIES) + b"x", b"\0\2"],
+)
+def test_a_malformed_group_is_refused(body) -> None:
+    with pytest.raises(InvalidFrame, match="invalid group"):
+        group_count(body)
