@@ -55,6 +55,12 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
+    def observe_all(self, values: Sequence[float]) -> None:
+        counts, bounds = self.counts, self.bounds
+        for value in values:
+            counts[bisect_left(bounds, value)] += 1
+            self.sum += value
+
     def last_minute(self, now_s: float) -> list[float]:
         """Estimate how many observations fell into each bucket during the last minute.
 

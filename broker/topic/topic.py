@@ -32,6 +32,7 @@ from broker.topic.dispatch.throttle import topic_limit
 from broker.topic.feature import TopicFeatures
 from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
+from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.forwarding.topic_queues import TopicQueues
 from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.log.epoch_gate import EpochWait
@@ -308,6 +309,9 @@ class Topic:
 
     def has_memory_for(self, size_bytes: int) -> bool:
         return self.memory is None or self.memory.make_room(size_bytes)
+
+    def may_send_dead_letters(self, producer_name: str) -> bool:
+        return is_forwarding(producer_name)
 
     def storing(self, producer_name: str, batch: Buffer) -> None:
         """Mark this topic as a dead-letter topic if the batch about to be appended holds dead

@@ -145,9 +145,12 @@ class ProducerStream:
     def _reply(self, receipts: list[Receipt]) -> None:
         for receipt in receipts:
             self._traffic.messages_in += receipt.count
-        first = not self._receipts
-        self._receipts += receipts
-        if first:
+        if self._receipts:
+            self._receipts += receipts
+        elif substream := self._writer.writable_substream():
+            substream.put(receipts_frame(receipts))
+        else:
+            self._receipts += receipts
             self._writer.put_later(self._frame)
         if self._closing:
             asyncio.get_running_loop().call_soon(self._close_if_done)

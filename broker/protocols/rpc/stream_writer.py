@@ -60,7 +60,7 @@ class StreamWriter:
 
     def put(self, frame: bytes) -> None:
         """Queue a frame without waiting."""
-        if substream := self._writable_substream():
+        if substream := self.writable_substream():
             substream.put(frame)
             if len(frame) >= self._low_bytes > 0:  # the caller may have paused for this frame alone
                 asyncio.get_running_loop().call_soon(self._drained)
@@ -70,16 +70,13 @@ class StreamWriter:
         self._idle = False
         self._wakeup.set()
 
-    def _writable_substream(self) -> Substream | None:
+    def writable_substream(self) -> Substream | None:
         """Return the multiplexed stream if a frame can go there at once, without the task."""
         stream = self._substream
         return stream if stream and self._idle and not self._finished and stream.writable else None
 
     def put_later(self, make: Callable[[], bytes]) -> None:
-        """Queue a frame that `make` builds just before it is written, which may be at once."""
-        if substream := self._writable_substream():
-            substream.put(make())
-            return
+        """Queue a frame that `make` builds just before it is written."""
         self._frames.append(make)
         self._idle = False
         self._wakeup.set()

@@ -31,7 +31,7 @@ class TailCache:
         self._entries[key] = entry
         self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
         while self.size_bytes > self._limit_bytes and self._entries:
-            self._evict(next(iter(self._entries)))
+            self.size_bytes -= len(self._entries.popitem(False)[1].body) + ENTRY_OVERHEAD_BYTES
 
     def evict_before(self, time_ms: int) -> None:
         """Evict the oldest entries, up to the first one that was appended at or after this time."""

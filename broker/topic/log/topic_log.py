@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
-from typing import NamedTuple
 
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.chunk_positions import first_chunk
@@ -23,7 +22,18 @@ from broker.topic.state.transaction_state import TransactionState
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
 from ledger.position import BEFORE_FIRST, Position
-from magnetar.entry import Prefix, ScheduleMark, encode_prefix, parse_header, parse_prefix
+from magnetar.entry import (
+    FORMAT_VERSION,
+    EntryHeader,
+    Flag,
+    Prefix,
+    ScheduleMark,
+    encode_prefix,
+    parse_header,
+    parse_prefix,
+)
+from magnetar.entry.layout import VERSION_AT
+from magnetar.entry.prefix import encode_plain_prefix
 from magnetar.errors import (
     EntryNotFound,
     InvalidArgument,
@@ -47,15 +57,8 @@ Many searches look for a subscription's cursor, which is near the end if the con
 """
 
 
-class _Appended(NamedTuple):
-    """An append that is not confirmed yet."""
-
-    first_ordinal: int
-    messages: int
-    append_time_ms: int
-    body: bytes
-    on_stored: OnStored
-    mark: ScheduleMark | None
+_Appended = tuple[StoredEntry, OnStored, ScheduleMark | None, EntryHeader | None]
+"""An append that is not confirmed yet. Its entry has no position."""
 
 
 class TopicLog:
@@ -152,8 +155,8 @@ class TopicLog:
     def unconfirmed(self) -> list[StoredEntry]:
         """Return the entries that are being written. They have no position yet."""
         return [
-            StoredEntry(-1, -1, one.first_ordinal, one.messages, one.append_time_ms, one.body)
-            for one in self._pending
+            StoredEntry(-1, -1, one.first_ordinal, one.count, one.append_time_ms, one.body)
+            for one, *_ in self._pending
         ]
 
     def resume(
@@ -184,6 +187,7 @@ class TopicLog:
         mark: ScheduleMark | None = None,
         copied: Copied | None = None,
         origin_time_ms: int = 0,
+        header: EntryHeader | None = None,
     ) -> None:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
@@ -195,38 +199,46 @@ class TopicLog:
         same messages in every cluster (G10).
 
         Append times never decrease, even if the clock goes back or a new owner's clock is behind.
+        Pass the batch's `header` if it is already parsed.
         """
         now_ms = self._clock.wall_ms()
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
         if time_ms > self.append_time_ms:
             self.append_time_ms = time_ms
-        self.offsets.appended(batch, self.append_time_ms)
-        first = self.next_ordinal
-        origin, number = copied or (None, -1)
-        prefix = Prefix(self.epoch, self.append_time_ms, first, number, origin, mark)
-        body = encode_prefix(prefix) + batch
+        time_ms, first = self.append_time_ms, self.next_ordinal
+        if header is None and batch[VERSION_AT] != FORMAT_VERSION:
+            header = parse_header(batch)
+        self.offsets.appended(batch, time_ms, header)
+        if copied is None and mark is None:
+            body = encode_plain_prefix(self.epoch, time_ms, first) + batch
+        else:
+            origin, number = copied or (None, -1)
+            body = encode_prefix(Prefix(self.epoch, time_ms, first, number, origin, mark)) + batch
+        size_bytes = len(body)
         self.next_ordinal = first + count
-        self.pending_bytes += len(body)
-        self.appended_bytes += len(body)
-        self.managed.last_append_ms = max(self.append_time_ms, now_ms)
-        self._pending.append(_Appended(first, count, self.append_time_ms, body, on_stored, mark))
+        self.pending_bytes += size_bytes
+        self.appended_bytes += size_bytes
+        self.managed.last_append_ms = time_ms if time_ms > now_ms else now_ms
+        entry = StoredEntry(-1, -1, first, count, time_ms, body)
+        self._pending.append((entry, on_stored, mark, header))
         self.managed.append(body, self._appended)
 
     def _appended(self, result: Position | LedgerError) -> None:
-        first, count, append_time_ms, body, on_stored, mark = self._pending.popleft()
-        self.pending_bytes -= len(body)
+        entry, on_stored, mark, header = self._pending.popleft()
+        first, size_bytes = entry.first_ordinal, len(entry.body)
+        self.pending_bytes -= size_bytes
         if isinstance(result, MagnetarError):
             on_stored(result)
             return
-        entry = StoredEntry(result.ledger_id, result.entry_id, first, count, append_time_ms, body)
+        entry.ledger_id = ledger_id = result.ledger_id
+        entry.entry_id = entry_id = result.entry_id
         assert first == self.end_ordinal, "receipts follow the order of the log"
-        self.end_ordinal = first + count
-        self.index.stored(result.ledger_id, result.entry_id, first, self.end_ordinal, len(body))
+        self.end_ordinal = first + entry.count
+        self.index.stored(ledger_id, entry_id, first, self.end_ordinal, size_bytes)
         if mark is not None:
             self.fired = mark
-        if entry.is_extended:
-            batch = parse_prefix(body)[1]
-            self.priorities.stored(result.ledger_id, result.entry_id, batch, parse_header(batch))
+        if header is not None and header.flags & Flag.PRIORITIES:
+            self.priorities.stored(ledger_id, entry_id, parse_prefix(entry.body)[1], header)
         self._cache.put(entry)
         if self.on_entry is not None:
             self.on_entry(entry)

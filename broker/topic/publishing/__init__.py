@@ -2,6 +2,7 @@
 
 - `publishing`: validates, deduplicates and appends batches.
 - `producer_session`: the broker's side of one producer.
+- `confirmations`: counts stored batches and sends receipts, once per turn of the event loop.
 - `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.
 - `resends`: answers a duplicate batch with the message ids of the original.

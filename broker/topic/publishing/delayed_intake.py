@@ -50,16 +50,6 @@ class Intake:
         self._clock = clock
         self._on_stored = on_stored
 
-    @property
-    def pending_bytes(self) -> int:
-        """The number of bytes that are being written to the schedule's ledger."""
-        return self._schedule.pending_bytes
-
-    @property
-    def congested(self) -> bool:
-        """Whether producers must wait because the memory for delayed messages is full."""
-        return self._schedule.congested
-
     def in_flight(self, producer_name: str) -> BatchInFlight | None:
         """Return the producer's newest delayed batch that is not stored yet, or None."""
         source = self._positions.sources.get(producer_name)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from broker.api.requests import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
 from broker.api.transactions import ProducerEpoch
+from broker.topic.publishing.confirmations import Confirmations
 from broker.topic.publishing.unordered_ids import Content
 from broker.topic.state.deduplication import Source
 from broker.topic.state.producer_access import ProducerGrant
@@ -27,6 +27,7 @@ class PublishHost(Protocol):
     """The members of `Publishing` that `ProducerSession` uses."""
 
     layout: Layout
+    confirmations: Confirmations
 
     @property
     def name(self) -> str: ...
@@ -68,12 +69,8 @@ class PublishHost(Protocol):
     def transaction_of(self, producer: ProducerEpoch) -> int: ...
 
 
-class Arrived(NamedTuple):
-    """A validated batch whose write has not started."""
-
-    receipt: Receipt
-    batch: Buffer
-    header: EntryHeader
+Arrived = tuple[Receipt, Buffer, EntryHeader]
+"""A validated batch whose write has not started."""
 
 
 class ProducerSession:
@@ -89,6 +86,7 @@ class ProducerSession:
         "barred",
         "closed",
         "grant",
+        "has_delayed",
         "held",
         "host",
         "is_counted",
@@ -97,6 +95,7 @@ class ProducerSession:
         "last_sequence_id",
         "layout",
         "max_message_size_bytes",
+        "may_send_dead_letters",
         "on_held_up",
         "on_outdated",
         "on_pace",
@@ -135,6 +134,9 @@ class ProducerSession:
         A batch of one kind therefore waits here for pending writes of the other kind. All later
         batches wait too.
         """
+        self.has_delayed = False
+        """Whether it has sent a delayed batch. Until then, no batch is `held`."""
+        self.may_send_dead_letters = False
         self.closed = False
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None
@@ -299,10 +301,14 @@ class ProducerSession:
             )
         if not self._flush_scheduled and self._outstanding[0] is receipt:
             self._flush_scheduled = True
-            asyncio.get_running_loop().call_soon(self.flush)
+            self._host.confirmations.send_soon(self._send_receipts)
 
     def flush(self) -> None:
         """Send the completed receipts in order, stopping at the first pending receipt."""
+        self._host.confirmations.count_now()
+        self._send_receipts()
+
+    def _send_receipts(self) -> None:
         self._flush_scheduled = False
         if self.closed:
             return

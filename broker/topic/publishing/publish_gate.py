@@ -28,6 +28,11 @@ class Quota(Protocol):
         """Whether producers must wait."""
         ...
 
+    @property
+    def may_refuse(self) -> bool:
+        """False if `refusal` would certainly return None."""
+        ...
+
     def refusal(self) -> MagnetarError | None:
         """Return the error with which to reject a new batch, or None to accept it."""
 
@@ -58,6 +63,17 @@ class PublishGate:
     def holds(self) -> bool:
         """Whether producers must wait."""
         return self._quota.holds or self._terminating is not None
+
+    @property
+    def may_refuse(self) -> bool:
+        """False if `refuses` would certainly return False. It costs less than that call."""
+        return (
+            self._terminating is not None
+            or self._refusing
+            or self._log.managed.record.terminated
+            or bool(self._tenant.max_storage_bytes)
+            or self._quota.may_refuse
+        )
 
     def refuses(self, refuse: Refuse) -> bool:
         """Return whether a new batch is rejected. If so, `refuse` gets the error now or later."""

@@ -6,7 +6,7 @@ bookies has stored it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -29,6 +29,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone
+from broker.topic.publishing.confirmations import Confirmations, Stored
 from broker.topic.publishing.delayed_intake import Intake, Verdict
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import Arrived, ProducerSession
@@ -108,6 +109,9 @@ class PublishingHost(Protocol):
     def touch(self) -> None:
         """Reset the topic's idle time."""
 
+    def may_send_dead_letters(self, producer_name: str) -> bool:
+        """Return whether `storing` must see this producer's batches."""
+
     def storing(self, producer_name: str, batch: Buffer) -> None: ...
 
     def messages_stored(self) -> None:
@@ -154,6 +158,7 @@ class Publishing:
         self._tenant = host.tenant_quota
         self._log = log
         self._state = state
+        self._schedule = schedule
         self._limits = limits
         self._clock = clock
         self._counters = counters
@@ -164,7 +169,8 @@ class Publishing:
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
         """The number of producers that are opening or waiting for exclusive access."""
-        self.delayed = Intake(schedule, state.schedule, clock, self._count_and_release)
+        self.confirmations = Confirmations(self._count_and_release)
+        self.delayed = Intake(schedule, state.schedule, clock, self.confirmations.stored)
         self._renumbering = Renumbering(log, schedule, state)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
@@ -191,13 +197,13 @@ class Publishing:
         return (
             self.pending_bytes > self._limits.pending_publish_bytes
             or self._host.publish_gate.holds
-            or self.delayed.congested
+            or self._schedule.congested
         )
 
     @property
     def pending_bytes(self) -> int:
         """The bytes being written to the log or the schedule, or held back to keep their order."""
-        return self._log.pending_bytes + self.delayed.pending_bytes + self._held_bytes
+        return self._log.pending_bytes + self._schedule.pending_bytes + self._held_bytes
 
     def holds(self, session: ProducerSession) -> bool:
         """Return whether reading from this producer's stream must pause."""
@@ -311,6 +317,7 @@ class Publishing:
                 )
                 session.topic_created_ms = created_ms
                 session.is_counted = is_counted
+                session.may_send_dead_letters = self._host.may_send_dead_letters(name)
                 session.keeps_partition = access.keeps_partition
                 session.set_layout(access.layout)
             except BaseException:
@@ -496,7 +503,7 @@ class Publishing:
                 ),
             )
             return
-        if header.producer_name != session.producer_name:
+        if header.producer_name != session.source.name:
             self._refuse(
                 session,
                 receipt,
@@ -506,27 +513,31 @@ class Publishing:
                 ),
             )
             return
-        if header.delayed and not self._log.managed.persistent:
-            self._refuse(
-                session,
-                receipt,
-                NotSupported(
-                    f"{self.name} is not persistent, so it cannot delay messages; use a persistent"
-                    " topic, or send without deliver_at"
-                ),
-            )
-            return
+        if header.flags & Flag.DELIVER_AT:
+            if not self._log.managed.persistent:
+                self._refuse(
+                    session,
+                    receipt,
+                    NotSupported(
+                        f"{self.name} is not persistent, so it cannot delay messages; use a"
+                        " persistent topic, or send without deliver_at"
+                    ),
+                )
+                return
+            session.has_delayed = True
         if header.flags > 0xFFFF and (problem := self._unsupported_format(batch, header)):
             self._refuse(session, receipt, NotSupported(f"cannot store the batch: {problem}"))
             return
-        arrived = Arrived(receipt, batch, header)
-        if not self.throttle.on:
-            self._admit(session, arrived)
-        elif session.is_strict:
+        arrived = receipt, batch, header
+        if self.throttle.on:
+            if not session.is_strict:
+                self.throttle.submit(session, arrived)
+                return
             self.throttle.charge(header.count, len(batch))
+        if session.has_delayed:
             self._admit(session, arrived)
         else:
-            self.throttle.submit(session, arrived)
+            self._take(session, arrived)
 
     def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
         if header.flags & Flag.TRANSACTION and header.delayed:
@@ -548,9 +559,10 @@ class Publishing:
                 session.end(error)
 
     def _admit(self, session: ProducerSession, arrived: Arrived) -> None:
-        if session.held or self._waits_for_other_chain(session, arrived.header):
+        _, batch, header = arrived
+        if session.held or self._waits_for_other_chain(session, header):
             session.held.append(arrived)
-            self._held_bytes += len(arrived.batch)
+            self._held_bytes += len(batch)
             return
         self._take(session, arrived)
 
@@ -575,20 +587,20 @@ class Publishing:
 
     def _resume_held(self, session: ProducerSession) -> None:
         while session.held and not (session.closed or session.barred or self._host.closing):
-            if self._waits_for_other_chain(session, session.held[0].header):
+            _, batch, header = session.held[0]
+            if self._waits_for_other_chain(session, header):
                 return
-            arrived = session.held.popleft()
-            self._held_bytes -= len(arrived.batch)
-            self._take(session, arrived)
+            self._held_bytes -= len(batch)
+            self._take(session, session.held.popleft())
         self._drop_held(session)
 
     def _drop_held(self, session: ProducerSession) -> None:
-        self._held_bytes -= sum(len(arrived.batch) for arrived in session.held)
+        self._held_bytes -= sum(len(batch) for _, batch, _ in session.held)
         session.held.clear()
 
     def _take(self, session: ProducerSession, arrived: Arrived) -> None:
         receipt, batch, header = arrived
-        if header.delayed:
+        if header.flags & Flag.DELIVER_AT:
             self._publish_later(session, receipt, batch, header)
             return
         source = session.source
@@ -601,22 +613,21 @@ class Publishing:
         except InvalidArgument as error:
             self._refuse(session, receipt, error)
             return
-        if self._refuses(session, receipt):
+        may_refuse = session.outdated or self._host.publish_gate.may_refuse
+        if may_refuse and self._refuses(session, receipt):
             return
         if header.flags & Flag.TRANSACTION and not self._joins_transaction(session, arrived):
             return
-        self._host.storing(source.name, batch)
+        if session.may_send_dead_letters:
+            self._host.storing(source.name, batch)
         if self._tenant.max_storage_bytes and self._log.managed.persistent:
             self._tenant.storage_bytes += len(batch)
         in_flight = source.push_batch(header)
         if header.flags & Flag.TRANSACTION:
             in_flight.transaction_id = transaction_of(batch, header)
         began_s = self._clock.monotonic_s()
-
-        def stored(result: StoredEntry | MagnetarError) -> None:
-            self._batch_stored(session, receipt, in_flight, result, began_s)
-
-        self._log.append(batch, header.count, stored)
+        stored = partial(self._batch_stored, session, receipt, in_flight, began_s)
+        self._log.append(batch, header.count, stored, header=header)
         self._storage.appended()
 
     def _joins_transaction(self, session: ProducerSession, arrived: Arrived) -> bool:
@@ -681,8 +692,8 @@ class Publishing:
         session: ProducerSession,
         receipt: Receipt,
         in_flight: BatchInFlight,
-        result: StoredEntry | MagnetarError,
         began_s: float,
+        result: StoredEntry | MagnetarError,
     ) -> None:
         if isinstance(result, MagnetarError):
             self._host.fail(result)
@@ -691,24 +702,32 @@ class Publishing:
             return
         source: Source = session.source
         self._state.sources.stored(source, in_flight, result.ledger_id, result.entry_id)
+        size_bytes = len(result.body)
+        self.confirmations.stored(result.count, size_bytes, began_s)
         receipt.first_ordinal = result.first_ordinal
         session.settle(receipt, result.ledger_id, result.entry_id)
         for waiting in in_flight.waiting:
             waiting(result.position)
-        self._state.entry_stored(len(result.body))
-        self._count_and_release(result.count, len(result.body), began_s)
+        self._state.entry_stored(size_bytes)
         self._host.messages_stored()
 
-    def _count_and_release(self, messages: int, size_bytes: int, began_s: float) -> None:
-        """Count a batch stored in the log or the schedule, and wake producers that may continue."""
-        self._counters.published_batches += 1
+    def _count_and_release(self, stored: Sequence[Stored]) -> None:
+        """Count batches stored in the log or the schedule, and wake producers that may continue."""
+        meters, now_s = self._host.meters, self._clock.monotonic_s()
+        messages = size_bytes = 0
+        sizes, durations_s = [], []
+        for count, size, began_s in stored:
+            messages += count
+            size_bytes += size
+            sizes.append(size)
+            durations_s.append(now_s - began_s)
+        self._counters.published_batches += len(stored)
         self._counters.published_messages += messages
         self._counters.published_bytes += size_bytes
         self.traffic.count(messages, size_bytes)
-        meters = self._host.meters
         meters.incoming.count(messages, size_bytes)
-        meters.batch_bytes.observe(size_bytes)
-        meters.publish_seconds.observe(self._clock.monotonic_s() - began_s)
+        meters.batch_bytes.observe_all(sizes)
+        meters.publish_seconds.observe_all(durations_s)
         self.release_if_below_limit()
 
     async def until_stored(self, ordinal: int) -> None:
@@ -719,7 +738,7 @@ class Publishing:
 
     async def drained(self) -> None:
         """Wait until all appended batches are stored. Raises NotOwner if the topic closes first."""
-        while self._log.pending_entries or self.delayed.pending_bytes:
+        while self._log.pending_entries or self._schedule.pending_bytes:
             self._host.refuse_if_closing()
             await self._waiters.wait()
 
@@ -739,6 +758,7 @@ class Publishing:
 
     def end(self, error: MagnetarError) -> None:
         """End all open and waiting producers with `error`, because the topic is closing."""
+        self.confirmations.count_now()
         self._storage.close()
         self.admission.close(error)
         self.release_waiters()

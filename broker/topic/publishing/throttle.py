@@ -112,7 +112,8 @@ class PublishThrottle:
 
     def _refund(self) -> None:
         if self._paid is not None:
-            self.charge(-self._paid.header.count, -len(self._paid.batch))
+            _, batch, header = self._paid
+            self.charge(-header.count, -len(batch))
             self._paid = None
 
     def _serve(self) -> None:
@@ -120,8 +121,8 @@ class PublishThrottle:
         while self.waiting:
             session, batches = next(iter(self.waiting.items()))
             if self._paid is None:
-                self._paid = batches[0]
-                self.charge(self._paid.header.count, len(self._paid.batch))
+                _, batch, header = self._paid = batches[0]
+                self.charge(header.count, len(batch))
                 self._tenant_taken = self._tenant_rate.taken
             now_s = self._clock.monotonic_s()
             of_tenant_s = self._tenant_rate.wait_for_s(self._tenant_taken, now_s)

@@ -114,6 +114,12 @@ class BacklogQuota:
 
     # --- checks on publishing
 
+    @property
+    def may_refuse(self) -> bool:
+        """False if `refusal` would certainly return None."""
+        is_limited = self._host.policies.backlog_quota_bytes != UNLIMITED
+        return is_limited or self._over_bytes or self._over_age
+
     def refusal(self) -> MagnetarError | None:
         """Return the error with which to reject a new batch, or None to accept it."""
         self._check_if_due()
@@ -125,7 +131,8 @@ class BacklogQuota:
     @property
     def holds(self) -> bool:
         """Whether producers must wait because the backlog quota is exceeded."""
-        self._check_if_due()
+        if self._host.policies.backlog_quota_bytes != UNLIMITED:
+            self._check_if_due()
         return self._held
 
     def _check_if_due(self) -> None:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 
 from broker.topic.state.state_records import SourceProgress, StoredBatch
 from ledger.position import Position
-from magnetar.entry import EntryHeader
+from magnetar.entry import EntryHeader, Flag
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
@@ -171,7 +171,7 @@ class Source:
 
     def push_batch(self, header: EntryHeader) -> BatchInFlight:
         """Record that this batch is being written, with its sequence ids if they count."""
-        if header.deduplicated:
+        if not header.flags & Flag.NO_DEDUPLICATION:
             return self.push(header.first_sequence_id, header.last_sequence_id, header.count)
         self.in_flight.append(pending := BatchInFlight(-1, -1))
         return pending

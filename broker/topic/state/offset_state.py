@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from broker.topic.state.offset_records import OffsetRecord, StartMoved, TimeMarked
-from magnetar.entry import FORMAT_VERSION, parse_header
+from magnetar.entry import FORMAT_VERSION, EntryHeader, parse_header
 from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.entry.layout import VERSION_AT
 from magnetar.runtime.network import Buffer
@@ -35,11 +35,13 @@ class OffsetState:
         self._spacing = 1
         """The smallest number of messages between two marks, except for the last."""
 
-    def appended(self, batch: Buffer, append_time_ms: int) -> None:
+    def appended(
+        self, batch: Buffer, append_time_ms: int, header: EntryHeader | None = None
+    ) -> None:
         """Note the highest timestamp of a batch that is appended or replayed."""
         time_ms = append_time_ms
         if batch[VERSION_AT] != FORMAT_VERSION:
-            chosen_ms = max_timestamp_ms(batch, parse_header(batch))
+            chosen_ms = max_timestamp_ms(batch, header or parse_header(batch))
             if chosen_ms is not None:
                 self.is_indexed, time_ms = True, chosen_ms
         if time_ms > self.latest_ms:

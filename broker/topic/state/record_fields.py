@@ -28,6 +28,18 @@ class Writer:
             value >>= 7
         self.out.append(value)
 
+    def numbers(self, values: Sequence[int]) -> None:
+        """Write each value as `number` does, with one call for all."""
+        if (lowest := min(values, default=0)) < 0:
+            raise ValueError(f"cannot write a negative number to a state record: {lowest}")
+        out = self.out
+        for value in values:
+            rest = value
+            while rest > 0x7F:
+                out.append(rest & 0x7F | 0x80)
+                rest >>= 7
+            out.append(rest)
+
     def blob(self, value: bytes) -> None:
         self.number(len(value))
         self.out += value

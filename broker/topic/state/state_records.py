@@ -179,7 +179,7 @@ class InputsAborted:
     abort_epoch: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down every batch
 class StoredBatch:
     """The sequence ids of a producer's batch, and the entry in which it was stored."""
 
@@ -574,8 +574,7 @@ def _write_sources(plain: _Kind, detailed: _Kind, sources: tuple[SourceProgress,
     for source in sources:
         _write_source(out, source)
         if details:
-            for value in (source.partitions, *(batch.count for batch in source.batches)):
-                out.number(value)
+            out.numbers([source.partitions, *[batch.count for batch in source.batches]])
     return out
 
 
@@ -596,22 +595,17 @@ def _read_transactional_source(data: Reader) -> SourceProgress:
 
 def _write_source(out: Writer, source: SourceProgress) -> None:
     out.text(source.name)
-    for value in (
+    numbers = [
         int(source.automatic),
         source.epoch,
         source.last_sequence_id + 1,
         source.idle_since_ms,
         len(source.batches),
-    ):
-        out.number(value)
+    ]
     for batch in source.batches:
-        for value in (
-            batch.first_sequence_id,
-            batch.last_sequence_id - batch.first_sequence_id,
-            batch.ledger_id,
-            batch.entry_id,
-        ):
-            out.number(value)
+        first = batch.first_sequence_id
+        numbers += (first, batch.last_sequence_id - first, batch.ledger_id, batch.entry_id)
+    out.numbers(numbers)
 
 
 def _read_source(data: Reader, *, details: bool = False) -> SourceProgress:

@@ -21,6 +21,7 @@ from magnetar.entry.layout import VERSION_AT
 from magnetar.errors import InvalidArgument, InvalidFrame
 
 _FIXED = struct.Struct("<IBBHQqq")
+_AFTER_CHECKSUM = struct.Struct("<BBHQqq")
 _WATERMARK = struct.Struct("<q")
 _ORIGIN = struct.Struct("<QqB")
 _MARK = struct.Struct("<qq")
@@ -101,6 +102,14 @@ def encode_prefix(prefix: Prefix) -> bytes:
     except struct.error as error:
         raise InvalidArgument(f"a field of the entry prefix is out of range: {error}") from error
     body = fixed[4:] + rest
+    return crc32c(body).to_bytes(4, "little") + body
+
+
+def encode_plain_prefix(owner_epoch: int, append_time_ms: int, first_ordinal: int) -> bytes:
+    """Encode a prefix without optional fields, faster than `encode_prefix`."""
+    body = _AFTER_CHECKSUM.pack(
+        _VERSION, 0, _FIXED.size, owner_epoch, append_time_ms, first_ordinal
+    )
     return crc32c(body).to_bytes(4, "little") + body
 
 

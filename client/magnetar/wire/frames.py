@@ -88,6 +88,9 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
 
 def decode_batches(frame: bytes) -> list[memoryview] | None:
     """Return views of the batches in a `ProduceRequest`, or None if it has any other field."""
+    size = len(frame) - 3
+    if 0x80 <= size < 0x4000 and frame.startswith(bytes((0x12, size & 0x7F | 0x80, size >> 7))):
+        return [memoryview(frame)[3:]]  # one small batch, whose length takes two bytes
     return _fields_2(frame) if frame else None
 
 

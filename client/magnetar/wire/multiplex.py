@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import copy_context
+from functools import partial
 from typing import Final, NoReturn
 
 from magnetar.concurrency.waiters import Waiters
@@ -123,8 +124,7 @@ class Substream:
 
         The task gets a payload for which the handler returns False, and any error that it raises.
         """
-        run = copy_context().run
-        self._handler = lambda payload: run(handler, payload)
+        self._handler = partial(copy_context().run, handler)
 
     def _count_as_read(self, payload: bytes) -> None:
         self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES

@@ -359,3 +359,20 @@ async def test_producers_are_held_back_while_the_bookies_are_behind() -> None:
         await publisher.session.ready()
 
         assert not publisher.session.congested
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+async def test_a_batch_is_counted_before_its_receipt_is_sent(flushes: bool) -> None:
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node)
+        topic, session, counted = await node.topic(), publisher.session, []
+        session._reply = lambda _receipts: counted.append(topic.meters.incoming.messages)
+        if flushes:
+            topic.messages_stored = session.flush
+
+        session.publish(publisher.batch(b"a", b"b"))
+        await until(lambda: counted)
+
+        assert counted == [2]
+        assert sum(topic.meters.publish_seconds.counts) == sum(topic.meters.batch_bytes.counts) == 1
