@@ -5,6 +5,7 @@ The codec, without I/O:
 - `codec`: encodes and decodes messages by their type annotations.
 - `messages`: the requests and responses.
 - `apis`: the supported APIs and versions, and the frames of their requests and responses.
+- `single_batch`: a faster codec for Produce with one partition.
 - `inbound`: checks a producer's batch, and turns it into the batch of an entry.
 - `delays`: separates the records that have a delay header from the others.
 - `outbound`: turns a fetched entry into a batch for a consumer.
@@ -16,6 +17,7 @@ The sessions:
 
 - `handler`: opens the port.
 - `connection`: reads a client's requests, and responds in their order.
+- `idle_timer`: times the waits of a connection.
 - `client`: what the sessions of a connection share: its namespace and credentials.
 - `login`: SASL.
 - `cluster`: describes brokers, topics and leaders.

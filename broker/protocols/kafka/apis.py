@@ -11,6 +11,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
+from broker.protocols.kafka import single_batch
 from broker.protocols.kafka.codec import Parts, Reader, decode, encode
 from broker.protocols.kafka.messages import (
     acls,
@@ -28,6 +29,7 @@ from magnetar.errors import InvalidFrame
 
 SIZE: Final = struct.Struct(">i")
 REQUEST_HEADER: Final = struct.Struct(">hhih")
+FLEXIBLE_RESPONSE_HEADER: Final = struct.Struct(">iix")
 NEVER: Final = 0x7FFF
 
 
@@ -42,12 +44,13 @@ class Api(NamedTuple):
     response: type[Any]
 
 
+PRODUCE: Final = Api(0, 0, 9, 9, records.ProduceRequest, records.ProduceResponse)
 API_VERSIONS: Final = Api(18, 0, 4, 3, cluster.ApiVersionsRequest, cluster.ApiVersionsResponse)
 APIS: Final = {
     one.key: one
     for one in (
         # librdkafka compresses only if Produce and FindCoordinator begin at version 0.
-        Api(0, 0, 9, 9, records.ProduceRequest, records.ProduceResponse),
+        PRODUCE,
         Api(1, 4, 12, 12, records.FetchRequest, records.FetchResponse),
         Api(2, 1, 6, 6, records.ListOffsetsRequest, records.ListOffsetsResponse),
         Api(3, 0, 12, 9, cluster.MetadataRequest, cluster.MetadataResponse),
@@ -157,15 +160,25 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
             raise InvalidFrame(f"unsupported request with API key {key} and version {version}")
         client_id = frame[reader.skip(max(id_bytes, 0))].decode(errors="ignore")
         header = Header(api, version, correlation_id, client_id)
-        if header.is_flexible:
+        if is_flexible := header.is_flexible:
             reader.skip_tags()
     except (IndexError, struct.error):
         raise InvalidFrame("invalid request: its header is truncated") from None
-    return header, decode(api.request, version, header.is_flexible, reader)
+    request = None
+    if api is PRODUCE and version == single_batch.VERSION:
+        request = single_batch.decode_request(frame, reader.at)
+    return header, request or decode(api.request, version, is_flexible, reader)
 
 
 def response_frame(header: Header, response: object) -> bytes:
     """Encode the response to the request with this header, including its size."""
+    if (
+        isinstance(response, records.ProduceResponse)
+        and header.version == single_batch.VERSION
+        and (body := single_batch.encode_response(response))
+    ):
+        size_bytes = FLEXIBLE_RESPONSE_HEADER.size - SIZE.size + len(body)
+        return FLEXIBLE_RESPONSE_HEADER.pack(size_bytes, header.correlation_id) + body
     has_tags = header.is_flexible and header.api is not API_VERSIONS
     parts: Parts = [b"", SIZE.pack(header.correlation_id), b"\0" * has_tags]
     encode(response, header.version, header.is_flexible, parts)

@@ -19,6 +19,7 @@ from broker.protocols.kafka.consumers import Consumers
 from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.fetch import Fetches
 from broker.protocols.kafka.groups import Groups
+from broker.protocols.kafka.idle_timer import IdleTimer
 from broker.protocols.kafka.login import Login
 from broker.protocols.kafka.maintenance import elect_leaders, list_reassignments
 from broker.protocols.kafka.messages import (
@@ -33,7 +34,7 @@ from broker.protocols.kafka.messages import (
     users,
 )
 from broker.protocols.kafka.messages import transactions as txn
-from broker.protocols.kafka.produce import Producers
+from broker.protocols.kafka.produce import Pending, Producers
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
 from broker.protocols.kafka.users import Users, describe_quotas
@@ -43,6 +44,7 @@ from broker.protocols.tcp_port import (
     certificate_of,
     register,
 )
+from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     AlreadyClosed,
     InvalidFrame,
@@ -58,7 +60,7 @@ READ_AHEAD_BYTES: Final = 1 << 20
 REQUESTS_PER_TURN: Final = 16
 
 Handle = Callable[[Any], Awaitable[object]]
-"""Returns a response, a future of one, or None if the request has none."""
+"""Returns a response, a `Pending` one, or None if the request has none."""
 
 _API_RANGES: Final = [cluster.ApiRange(*one[:3]) for one in APIS.values()]
 _BEFORE_LOGIN: Final = (
@@ -78,7 +80,8 @@ class KafkaConnection(asyncio.Protocol):
         self._connections = connections
         self._limits = context.broker.settings.kafka
         self._responses: deque[tuple[Header, Any]] = deque()
-        self._changed = asyncio.Event()
+        self._changed = Waiters()
+        self._idle = IdleTimer(self._limits.idle_timeout_s, self._changed.wake)
         self._is_lost = self._is_write_paused = self._must_finish = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -87,7 +90,7 @@ class KafkaConnection(asyncio.Protocol):
         connection = register(self._context.broker, KAFKA, transport, self)
         self._client = Client(self._context, connection, certificate_of(transport))
         self._login = Login(self._client)
-        self._producers = Producers(self._client)
+        self._producers = Producers(self._client, self._respond)
         self._handlers = _handlers(self._client, self._login, self._producers)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
@@ -98,19 +101,19 @@ class KafkaConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         ahead_bytes = READ_AHEAD_BYTES if self._login.is_done else MAX_LOGIN_FRAME_BYTES
         if self._received.add(data, ahead_bytes):
-            self._changed.set()
+            self._changed.wake()
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
 
     def resume_writing(self) -> None:
         self._is_write_paused = False
-        self._changed.set()
+        self._changed.wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the current request, unless it is a produce request without acks."""
         self._is_lost = True
-        self._changed.set()
+        self._changed.wake()
         if self._task.done():
             self._connections.discard(self)
         elif not self._must_finish:
@@ -139,6 +142,7 @@ class KafkaConnection(asyncio.Protocol):
         self._transport.abort()
 
     def _ended(self, _task: asyncio.Task[None]) -> None:
+        self._idle.cancel()
         self._respond()
         self._producers.close()
         self._client.closed()
@@ -195,22 +199,24 @@ class KafkaConnection(asyncio.Protocol):
         if request is None:
             response: object = cluster.ApiVersionsResponse(Code.UNSUPPORTED_VERSION, _API_RANGES)
         else:
-            if not isinstance(request, _BEFORE_LOGIN):
+            if not (self._login.is_in_use or isinstance(request, _BEFORE_LOGIN)):
                 await self._login.check()
             response = await self._handlers[type(request)](request)
         self._must_finish = True
         if response is not None:
             self._responses.append((header, response))
-            if isinstance(response, asyncio.Future) and not response.done():
-                response.add_done_callback(self._respond)
-            else:
+            if not (isinstance(response, Pending) and response.missing):
                 self._respond()
         if self._login.has_failed:
             raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
 
     async def _next_frame(self) -> bytes:
-        await self._until(self._may_continue)
-        await self._receive(SIZE.size)
+        if not self._may_continue():
+            self._idle.restart()
+            while not self._may_continue():
+                await self._wait()
+        if len(self._received) < SIZE.size:
+            await self._receive(SIZE.size)
         (size,) = SIZE.unpack_from(self._received)
         limit = self._limits.max_request_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
         if not 0 <= size <= limit:
@@ -218,7 +224,8 @@ class KafkaConnection(asyncio.Protocol):
                 f"invalid request of {size:,} bytes: the limit is {limit:,} (setting"
                 " kafka.max_request_bytes, after the login)"
             )
-        await self._receive(end := SIZE.size + size)
+        if len(self._received) < (end := SIZE.size + size):
+            await self._receive(end)
         with memoryview(self._received) as view:
             frame = bytes(view[SIZE.size : end])
         del self._received[:end]
@@ -229,31 +236,29 @@ class KafkaConnection(asyncio.Protocol):
         return has_room or self._is_lost
 
     async def _receive(self, size_bytes: int) -> None:
-        if len(self._received) < size_bytes:
-            self._received.want(size_bytes)
-            await self._until(lambda: len(self._received) >= size_bytes)
+        self._received.want(size_bytes)
+        self._idle.restart()
+        while len(self._received) < size_bytes:
+            await self._wait()
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
-        if condition():
-            return
-        async with asyncio.timeout(self._limits.idle_timeout_s):
-            while not condition():
-                if self._is_lost:
-                    raise AlreadyClosed("the client has disconnected")
-                self._changed.clear()
-                await self._changed.wait()
+    def _wait(self) -> Awaitable[None]:
+        if self._is_lost:
+            raise AlreadyClosed("the client has disconnected")
+        if self._idle.has_expired:
+            raise TimeoutError
+        return self._changed.wait()
 
-    def _respond(self, _future: object = None) -> None:
+    def _respond(self) -> None:
         """Send the responses in request order, up to the first one that is not ready."""
         responses, frames = self._responses, []
         if len(responses) >= self._limits.max_requests:
-            self._changed.set()
+            self._changed.wake()
         while responses:
             header, response = responses[0]
-            if isinstance(response, asyncio.Future):
-                if not response.done():
+            if isinstance(response, Pending):
+                if response.missing:
                     break
-                response = response.result()
+                response = response.response
             responses.popleft()
             frames.append(response_frame(header, response))
         if frames and not self._transport.is_closing():

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -72,16 +73,11 @@ class Pending:
     `missing` counts them, plus one until all batches of the request are submitted.
     """
 
+    __slots__ = ("missing", "response")
+
     def __init__(self, response: ProduceResponse) -> None:
-        self.future: asyncio.Future[ProduceResponse] = asyncio.get_running_loop().create_future()
         self.response = response
         self.missing = 1
-
-    def count_down(self) -> None:
-        """Count one receipt, and complete the response after the last."""
-        self.missing -= 1
-        if not self.missing:
-            self.future.set_result(self.response)
 
 
 class Batch(NamedTuple):
@@ -96,25 +92,23 @@ class Batch(NamedTuple):
 
 
 class Producers:
-    """Handles Produce, and keeps the connection's producer sessions."""
+    """Handles Produce, and keeps the connection's producer sessions.
 
-    def __init__(self, client: Client) -> None:
+    It calls `respond` after receipts that may have completed a `Pending` response.
+    """
+
+    def __init__(self, client: Client, respond: Callable[[], None]) -> None:
         self.client = client
+        self.respond = respond
         self.open: dict[Key, Producer] = {}
         self._unstored: dict[Key, tuple[int, int]] = {}
         """The epoch and lowest sequence number that a producer sent after its last stored batch."""
         self._closes_idle = False
         self._unyielded_bytes = 0
 
-    async def produce(self, request: ProduceRequest) -> asyncio.Future[ProduceResponse] | None:
+    async def produce(self, request: ProduceRequest) -> Pending | None:
         """Submit the batches. Without acks, there is no response, and a failure is raised."""
-        response = ProduceResponse(
-            [
-                ProducedTopic(one.name, [ProducedPartition(part.index) for part in one.partitions])
-                for one in request.topics
-            ]
-        )
-        pending = Pending(response)
+        pending = Pending(response := ProduceResponse())
         batches = self._batches(request, pending)
         missing = [one.key for one in batches if one.key not in self.open]
         opened = await concurrently(missing, self._open) if missing else {}
@@ -131,9 +125,9 @@ class Producers:
                 self.fail(batch, error)
                 await yield_to_loop()  # it may have been decompressed before it was refused
         response.throttle_ms = int(min(self._debt_s(batches), MAX_THROTTLE_S) * 1000)
-        pending.count_down()
+        pending.missing -= 1
         if request.acks:
-            return pending.future
+            return pending
         for batch in batches:  # the client may disconnect now, which would drop held batches
             if (producer := self.open.get(batch.key)) is not None and producer.session.held:
                 with suppress(*FAILURES):
@@ -144,9 +138,13 @@ class Producers:
         return None
 
     def _batches(self, request: ProduceRequest, pending: Pending) -> list[Batch]:
-        batches = []
-        for topic, results in zip(request.topics, pending.response.topics, strict=True):
-            for part, result in zip(topic.partitions, results.partitions, strict=True):
+        """Give each partition its part of the response, and return the batches that look valid."""
+        batches, topics = [], []
+        for topic in request.topics:
+            results: list[ProducedPartition] = []
+            topics.append(ProducedTopic(topic.name, results))
+            for part in topic.partitions:
+                results.append(result := ProducedPartition(part.index))
                 try:
                     if request.acks not in (-1, 0, 1):
                         raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
@@ -156,11 +154,15 @@ class Producers:
                 else:
                     key = Key(topic.name, part.index, max(header.producer_id, -1))
                     batches.append(Batch(key, header, content, result, pending))
+        pending.response.topics = topics
         return batches
 
     def _debt_s(self, batches: list[Batch]) -> float:
-        producers = (self.open.get(one.key) for one in batches)
-        return max((one.session.rate_debt_s for one in producers if one), default=0.0)
+        debt_s = 0.0
+        for batch in batches:
+            if (producer := self.open.get(batch.key)) is not None:
+                debt_s = max(debt_s, producer.session.rate_debt_s)
+        return debt_s
 
     async def _open(self, key: Key) -> None:
         client, broker = self.client, self.client.broker
@@ -196,11 +198,12 @@ class Producers:
             raise NotOwner("the partition's session has ended; send the batch again")
         session, header = producer.session, batch.header
         producer.is_idle = False
-        if session.congested:
+        if is_congested := session.congested:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline_s):
                     await session.ready()
-        if session.closed or session.congested or (is_far_in_debt and session.rate_debt_s):
+            is_congested = session.congested
+        if session.closed or is_congested or (is_far_in_debt and session.rate_debt_s):
             raise Refusal(
                 Code.REQUEST_TIMED_OUT,
                 f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
@@ -211,19 +214,23 @@ class Producers:
         checked = check_records(
             batch.content, header, needs_keys=rules.needs_keys, append_time_ms=append_time_ms
         )
-        ids_of, parts = partial(self._sequence_ids, batch, session), []
+        parts = []
         if delays.applies(session, header):
             records = records_of(checked.content, header)
+            ids_of = partial(self._sequence_ids, batch, session)
             parts = delays.split(session, header, records, now_ms, append_time_ms, ids_of)
         if parts:
             batch = batch._replace(has_delays=True)
         else:
-            ids = None if header.producer_id < 0 else ids_of(0, header.records)
+            ids = None
+            if header.producer_id >= 0:
+                ids = self._sequence_ids(batch, session, 0, header.records)
             parts = [checked.encode(session.producer_name, ids)]
         if header.attributes & TRANSACTIONAL:
             parts = [with_transaction(parts[0], _transaction_of(batch, session))]
-        if not all(producer.publish(batch, part) for part in parts):
-            raise NotOwner(f"{session.topic} is moving; send the batch again")
+        for part in parts:
+            if not producer.publish(batch, part):
+                raise NotOwner(f"{session.topic} is moving; send the batch again")
         batch.result.append_time_ms = append_time_ms or -1
         self.client.traffic.count_in(header.records, len(batch.content))
         self._unyielded_bytes += len(checked.content)
@@ -235,12 +242,12 @@ class Producers:
         self, batch: Batch, session: ProducerSession, index: int, count: int
     ) -> tuple[int, int]:
         epoch, first = batch.header.producer_epoch, (batch.header.base_sequence + index) % WRAP
-        sources = session.sources
+        last = last_pushed(sources := session.sources)
         # The topic lets an unknown producer begin anywhere, but not ahead of a batch that failed.
-        if last_pushed(sources) < 0 and (lowest := self._lowest_unstored(batch)) < first:
+        if last < 0 and (lowest := self._lowest_unstored(batch)) < first:
             raise OutOfOrder(f"sequence number {first:,} is out of order; expected {lowest:,}")
         ids = strict_range(sources, epoch, first, count)
-        if ids[1] <= last_pushed(sources):
+        if ids[1] <= last:
             _check_duplicate(batch, session, ids[1])
         return ids
 
@@ -337,7 +344,8 @@ class Producer:
             else:
                 self._producers.client.spawn(self._find_original(batch, receipt))
                 continue
-            batch.pending.count_down()
+            batch.pending.missing -= 1
+        self._producers.respond()
 
     async def _find_original(self, batch: Batch, receipt: Receipt) -> None:
         try:
@@ -348,7 +356,8 @@ class Producer:
             self._producers.fail(
                 batch, ConnectionFailed(f"cannot find the batch's offset: {error}")
             )
-        batch.pending.count_down()
+        batch.pending.missing -= 1
+        self._producers.respond()
 
     def on_ended(self, error: MagnetarError) -> None:
         """Fail the batches without a receipt with a retriable error, since they may be stored."""
@@ -356,7 +365,8 @@ class Producer:
         unknown = ConnectionFailed(f"it is unknown whether the batch was stored: {error}")
         while self._published:
             self._producers.fail(batch := self._published.popleft(), unknown)
-            batch.pending.count_down()
+            batch.pending.missing -= 1
+        self._producers.respond()
 
     def close(self) -> None:
         self._forget()

@@ -7,7 +7,8 @@ always increases, and a replay of the log restores the epoch too.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Final
 
 from broker.topic.state.deduplication import Source
@@ -15,6 +16,8 @@ from magnetar.errors import MagnetarError
 
 WRAP: Final = 1 << 31
 EPOCH_UNIT: Final = 1 << 47
+
+_LAST_PUSHED: Final[Callable[[Source], int]] = attrgetter("last_pushed")
 
 
 class OutOfOrder(MagnetarError):
@@ -26,7 +29,7 @@ class StaleEpoch(MagnetarError):
 
 
 def last_pushed(sources: Sequence[Source]) -> int:
-    return max(source.last_pushed for source in sources)
+    return max(map(_LAST_PUSHED, sources))
 
 
 def strict_range(sources: Sequence[Source], epoch: int, first: int, count: int) -> tuple[int, int]:

@@ -14,9 +14,11 @@ from kafka.partitioner import murmur2 as their_murmur2
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader, entity_writer
 
+from broker.protocols.kafka import single_batch
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import MAX_ITEMS, Reader, decode, encode
 from broker.protocols.kafka.inbound import check_header, check_records
+from broker.protocols.kafka.messages import records
 from broker.protocols.kafka.messages.cluster import MetadataRequest, WantedTopic
 from magnetar.entry import MAX_UNCOMPRESSED_BYTES, kafka
 from magnetar.errors import InvalidFrame
@@ -63,6 +65,41 @@ def test_kio_reads_and_rebuilds_each_version_of_each_message(api):
 @pytest.mark.parametrize("seed", range(5))
 def test_damaged_requests_and_batches_are_refused_or_readable(seed):
     assert min(fuzz.run(seed)[outcome] for outcome in ("accepted", "refused")) > 20
+
+
+@pytest.mark.parametrize("transactional_id", [None, "", "größe", "x" * 126, "x" * 127])
+@pytest.mark.parametrize("name", ["", "t", "t" * 126, "t" * 127])
+def test_a_request_with_a_single_batch_is_decoded_as_by_the_codec(transactional_id, name):
+    topic = records.ProduceTopic(name, [records.ProducePartition(7, b"r" * 130)])
+    request = records.ProduceRequest(transactional_id, -1, 500, [topic])
+    whole = encoded(request, single_batch.VERSION, True)
+    has_short_names = max(len(name), len(transactional_id or "")) < 127
+    assert single_batch.decode_request(whole, 0) == (request if has_short_names else None)
+
+    for at in range(len(whole)):
+        changed = [whole[:at] + bytes([byte]) + whole[at + 1 :] for byte in (0, 1, 2, 3, 0x80)]
+        for damaged in (whole[:at], *changed):
+            if (found := single_batch.decode_request(damaged, 0)) is not None:
+                assert found == decode(type(request), single_batch.VERSION, True, Reader(damaged))
+
+
+@pytest.mark.parametrize(
+    ("name", "more", "copies", "is_single"),
+    [
+        ("größe", {}, (1, 1), True),
+        ("t" * 126, {}, (1, 1), True),
+        ("t" * 127, {}, (1, 1), False),
+        ("t", {"message": ""}, (1, 1), False),
+        ("t", {"record_errors": [records.RecordError()]}, (1, 1), False),
+        *[("t", {}, copies, False) for copies in ((0, 1), (1, 0), (2, 1), (1, 2))],
+    ],
+)
+def test_a_response_for_a_single_batch_is_encoded_as_by_the_codec(name, more, copies, is_single):
+    partitions = [records.ProducedPartition(1, 2, 3, 4, 5, **more)] * copies[1]
+    response = records.ProduceResponse([records.ProducedTopic(name, partitions)] * copies[0], 6)
+
+    expected = encoded(response, single_batch.VERSION, True) if is_single else None
+    assert single_batch.encode_response(response) == expected
 
 
 def test_unknown_tagged_fields_are_skipped():

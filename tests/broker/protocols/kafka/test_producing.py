@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import cProfile
+import inspect
+from pathlib import Path
+
 import pytest
 
 from broker.protocols.kafka.errors import Code
@@ -213,3 +217,20 @@ async def test_other_clients_get_a_turn_between_large_batches(raw, monkeypatch):
     await raw.call(request)
 
     assert len(turns) == 3
+
+
+async def test_a_small_batch_costs_the_port_few_calls(raw):
+    requests = [wire.produce("t", numbered(number)) for number in range(21)]
+    first, *frames = [wire.request_frame(wire.header_for(one), one) for one in requests]
+    folder = str(Path(inspect.getfile(Code)).parent)
+    raw.writer.write(first)
+    await raw.frame()
+
+    with cProfile.Profile() as profile:
+        for frame in frames:
+            raw.writer.write(frame)
+            await raw.frame()
+
+    calls = sum(one.callcount for one in profile.getstats() if folder in str(one.code))
+    assert len(await raw.values("t")) == 21
+    assert 20 < calls / len(frames) <= 52
