@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from broker.protocols.pulsar.commands_pb2 import Command
+from broker.protocols.pulsar.commands_pb2 import Command, Send
 from magnetar.errors import InvalidFrame
 
 MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
@@ -78,3 +78,16 @@ def encode(name: str, batch_bytes: int = 0, **fields: Any) -> bytes:
     body: dict[str, Any] = {name: fields}
     command = Command(type=_FIELDS[name], **body).SerializeToString()
     return _SIZES.pack(4 + len(command) + batch_bytes, len(command)) + command
+
+
+def encode_receipt(request: Send, ledger_id: int, entry_id: int) -> bytes:
+    """Encode the command `send_receipt`, faster than `encode`."""
+    command = Command()
+    command.type, receipt = _FIELDS["send_receipt"], command.send_receipt
+    receipt.producer_id = request.producer_id
+    receipt.sequence_id = request.sequence_id
+    receipt.highest_sequence_id = request.highest_sequence_id
+    message_id = receipt.message_id
+    message_id.ledger_id, message_id.entry_id = ledger_id, entry_id
+    encoded = command.SerializeToString()
+    return _SIZES.pack(4 + len(encoded), len(encoded)) + encoded

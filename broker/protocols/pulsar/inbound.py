@@ -79,25 +79,23 @@ def check_batch(batch: memoryview, now_ms: int) -> Inbound:
     if metadata.HasField("marker_type"):
         raise NotSupported("markers are not supported; send the message without")
     is_readable = not pulsar.is_opaque(metadata)
-    size_bytes = (
-        metadata.uncompressed_bytes if metadata.compression and is_readable else len(payload)
-    )
+    compression, claimed_bytes = metadata.compression, metadata.uncompressed_bytes
+    size_bytes = claimed_bytes if compression and is_readable else len(payload)
     if size_bytes > MAX_UNCOMPRESSED_BYTES:
         raise MessageTooLarge(
             f"the batch has {size_bytes:,} bytes before compression; send at most"
             f" {MAX_UNCOMPRESSED_BYTES:,}"
         )
+    messages = metadata.messages
     most = min(
-        max(max(size_bytes, metadata.uncompressed_bytes) // MIN_MESSAGE_BYTES, 1),
+        max(max(size_bytes, claimed_bytes) // MIN_MESSAGE_BYTES, 1),
         MAX_MESSAGES_A_BATCH,
     )
-    if not 1 <= metadata.messages <= most:
+    if not 1 <= messages <= most:
         raise InvalidArgument(
-            f"invalid batch: it claims {metadata.messages:,} messages, but can have 1 to {most:,}"
+            f"invalid batch: it claims {messages:,} messages, but can have 1 to {most:,}"
         )
-    if metadata.compression > 4:
-        raise NotSupported(
-            f"unknown compression {metadata.compression}; use LZ4, zlib, Zstandard or Snappy"
-        )
+    if compression > 4:
+        raise NotSupported(f"unknown compression {compression}; use LZ4, zlib, Zstandard or Snappy")
     due_ms = metadata.deliver_at_ms if metadata.deliver_at_ms > now_ms else 0
     return Inbound(batch, metadata, payload, pulsar.count_of(metadata), size_bytes, due_ms)

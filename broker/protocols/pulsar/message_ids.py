@@ -28,11 +28,11 @@ def id_fields(ledger_id: int, entry_id: int, **more: int) -> dict[str, Any]:
     return {"ledger_id": ledger_id & UNSIGNED, "entry_id": entry_id & UNSIGNED, **more}
 
 
-def receipt_id(receipt: Receipt) -> dict[str, Any]:
-    """Return the fields of a receipt's `MessageId`, marked if the message is delayed."""
+def receipt_id(receipt: Receipt) -> tuple[int, int]:
+    """Return a receipt's unsigned ledger id and entry id, marked if the message is delayed."""
     if receipt.entry_id < 0:
-        return id_fields(-1, receipt.entry_id)
-    return id_fields(receipt.ledger_id, receipt.entry_id | _DELAYED * receipt.scheduled)
+        return UNSIGNED, receipt.entry_id & UNSIGNED
+    return receipt.ledger_id, receipt.entry_id | _DELAYED * receipt.scheduled
 
 
 def single_entry_id(entry_id: int, index: int) -> int:

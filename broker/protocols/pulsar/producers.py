@@ -18,8 +18,8 @@ from broker.api.requests import Access, AccessMode, ChecksumMismatch, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.errors import Code, error_fields
-from broker.protocols.pulsar.frames import text
-from broker.protocols.pulsar.inbound import check_batch
+from broker.protocols.pulsar.frames import encode_receipt, text
+from broker.protocols.pulsar.inbound import Inbound, check_batch
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
@@ -265,8 +265,9 @@ class Producer:
 
     def _must_compare(self, session: ProducerSession) -> bool:
         """Return whether the next batch's content must be compared to tell if it is a duplicate."""
-        policies = session.policies
-        return self._ids.may_resend and policies.deduplication and not policies.deduplication_is_set
+        if not self._ids.may_resend:
+            return False
+        return session.policies.deduplication and not session.policies.deduplication_is_set
 
     async def _compare(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
         """Restart the deduplication if this batch has a stored id but is another batch (P1)."""
@@ -300,19 +301,9 @@ class Producer:
             self._has_chunks |= checked.metadata.chunks > 1
             # Go's client names the transaction only in the command.
             transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
-            (first, last), ids = checked.sequence_ids, None
-            if last <= MAX_NUMBER:
-                source = session.source_for(delayed=bool(checked.deliver_at_ms))
-                ids = self._ids.range_of(
-                    source,
-                    first,
-                    last,
-                    checked.messages,
-                    is_complete=checked.is_complete,
-                    transaction_id=transaction_id,
-                    only_resends=not session.policies.deduplication_is_set,
-                )
-            stored = checked.encode(session.producer_name, ids)
+            source = session.source
+            ids = None if source.automatic else self._ids_of(session, checked, transaction_id)
+            stored = checked.encode(source.name, ids)
             session.publish(with_transaction(stored, transaction_id) if transaction_id else stored)
         except (InvalidArgument, NotSupported) as error:
             session.barred, self._refused = True, (request, error)
@@ -320,6 +311,23 @@ class Producer:
         else:
             self._published.append(request)
             self._traffic.count_in(checked.messages, len(batch))
+
+    def _ids_of(
+        self, session: ProducerSession, checked: Inbound, transaction_id: int
+    ) -> tuple[int, int] | None:
+        """Return the sequence ids by which to deduplicate a batch, or None to store it anyway."""
+        first, last = checked.sequence_ids
+        if last > MAX_NUMBER:
+            return None
+        return self._ids.range_of(
+            session.source_for(delayed=bool(checked.deliver_at_ms)),
+            first,
+            last,
+            checked.messages,
+            is_complete=checked.is_complete,
+            transaction_id=transaction_id,
+            only_resends=not session.policies.deduplication_is_set,
+        )
 
     def _on_receipts(self, receipts: list[Receipt]) -> None:
         for receipt in receipts:
@@ -330,13 +338,7 @@ class Producer:
                 self._refused = request, receipt.error
                 self._finish()
                 return
-            self._client.send(
-                "send_receipt",
-                producer_id=self.id,
-                sequence_id=request.sequence_id,
-                highest_sequence_id=request.highest_sequence_id,
-                message_id=receipt_id(receipt),
-            )
+            self._client.write(encode_receipt(request, *receipt_id(receipt)))
         self._finish_if_done()
 
     # --- ending

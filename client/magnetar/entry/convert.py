@@ -6,7 +6,7 @@ from base64 import b64encode
 from typing import Final
 
 from magnetar.entry.encode import Columns, encode_batch
-from magnetar.entry.foreign import foreign_part
+from magnetar.entry.foreign import foreign_protocol
 from magnetar.entry.header import Buffer, EntryHeader, parse_header
 from magnetar.entry.layout import (
     COLUMNS,
@@ -33,7 +33,7 @@ def formats_needed(batch: Buffer, header: EntryHeader | None = None) -> int:
     header = header or parse_header(batch)
     if not header.flags & Flag.FOREIGN:
         return Formats.EXTENDED
-    return Formats.EXTENDED | 1 << foreign_part(batch, header)[0]
+    return Formats.EXTENDED | 1 << foreign_protocol(batch, header)
 
 
 def convert(batch: Buffer, formats: int) -> bytes:

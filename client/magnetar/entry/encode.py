@@ -35,6 +35,9 @@ from magnetar.entry.layout import (
 )
 from magnetar.errors import InvalidArgument, MessageTooLarge
 
+_COPIED_BYTES = 8 << 10
+"""Up to this payload size, copying a batch costs less than writing its checksum in place."""
+
 Texts = Sequence[str | None]
 Properties = Sequence[Mapping[str, str] | None]
 
@@ -113,7 +116,8 @@ _ENCODERS: dict[str, Callable[[Any], bytes]] = {
 _OPTIONAL_COLUMNS = tuple(
     (column.name, column.flag, _ENCODERS[column.kind]) for column in columns_except(Flag.CHECKSUMS)
 )
-_NO_COLUMNS = Columns()
+NO_COLUMNS = Columns()
+"""The default of `encode_batch`, which then skips the optional columns. Never change it."""
 
 
 def encode_batch(
@@ -123,7 +127,7 @@ def encode_batch(
     *,
     publish_time_ms: int,
     codec: Codec = Codec.NONE,
-    columns: Columns = _NO_COLUMNS,
+    columns: Columns = NO_COLUMNS,
     derived: bool = False,
     deduplicated: bool = True,
 ) -> bytes:
@@ -138,20 +142,23 @@ def encode_batch(
         raise InvalidArgument(
             f"invalid batch size: expected 1 to {MAX_MESSAGES_A_BATCH} messages, got {count}"
         )
-    lengths = array("I", map(len, payloads))
+    lengths = [*map(len, payloads)]
     size = sum(lengths)
     if size > MAX_UNCOMPRESSED_BYTES:
         raise MessageTooLarge(
             f"batch too large: {size} bytes, the limit is {MAX_UNCOMPRESSED_BYTES}"
         )
     flags, parts = Flag.CHECKSUMS, [b""]
-    if lengths.count(lengths[0]) != count:
-        flags |= Flag.LENGTHS
-        parts.append(column_bytes(lengths))
-    checksums = map(crc32c, payloads) if columns.checksums is None else columns.checksums
-    parts.append(column_bytes(array("I", checksums)))
+    if count == 1 and columns.checksums is None:
+        parts.append(crc32c(payloads[0]).to_bytes(4, "little"))
+    else:
+        if lengths.count(lengths[0]) != count:
+            flags |= Flag.LENGTHS
+            parts.append(column_bytes(array("I", lengths)))
+        checksums = map(crc32c, payloads) if columns.checksums is None else columns.checksums
+        parts.append(column_bytes(array("I", checksums)))
     last_sequence_id, properties = first_sequence_id + count - 1, b""
-    if columns is not _NO_COLUMNS:
+    if columns is not NO_COLUMNS:
         for field, flag, encode in _OPTIONAL_COLUMNS:
             values = getattr(columns, field)
             if values is not None:
@@ -209,6 +216,10 @@ def _join(
     if flags > 0xFFFF:
         version, upper = EXTENDED_VERSION, (flags >> 16).to_bytes(2, "little")
     header = HEADER.pack(0, version, codec, flags & 0xFFFF, *numbers, *sizes, len(name))
+    if sizes[1] <= _COPIED_BYTES:
+        parts[0] = header[CRC_BYTES:] + name + upper
+        checked = b"".join(parts)
+        return crc32c(checked).to_bytes(CRC_BYTES, "little") + checked
     parts[0] = header + name + upper
     batch = BytesIO(b"".join(parts))  # as their only owner, it changes the bytes without a copy
     batch.write(crc32c(batch.getbuffer()[CRC_BYTES:]).to_bytes(CRC_BYTES, "little"))

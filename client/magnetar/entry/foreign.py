@@ -14,6 +14,11 @@ def foreign_part(buffer: Buffer, header: EntryHeader) -> tuple[int, memoryview]:
     return section[0], section[1:]
 
 
+def foreign_protocol(buffer: Buffer, header: EntryHeader) -> int:
+    """Return the `WireProtocol` number of a foreign batch."""
+    return buffer[-header.stored_bytes]
+
+
 def kafka_part(buffer: Buffer, header: EntryHeader) -> memoryview | None:
     """Return the bytes that a Kafka producer sent, or None for any other batch.
 
@@ -27,7 +32,10 @@ def kafka_part(buffer: Buffer, header: EntryHeader) -> memoryview | None:
 
 def max_timestamp_ms(buffer: Buffer, header: EntryHeader) -> int | None:
     """Return the highest timestamp of a batch whose producer chose them, or else None."""
-    return None if kafka_part(buffer, header) is None else header.publish_time_ms
+    is_kafka = (
+        header.flags & Flag.FOREIGN and foreign_protocol(buffer, header) == WireProtocol.KAFKA
+    )
+    return header.publish_time_ms if is_kafka else None
 
 
 def columns_of_foreign(buffer: Buffer, header: EntryHeader) -> bytes:

@@ -82,7 +82,8 @@ def schema_version_of(metadata: Metadata) -> int:
 
 def count_of(metadata: Metadata) -> int:
     """Return the number of messages that the batch has in a topic."""
-    return 1 if is_opaque(metadata) else metadata.messages
+    messages = metadata.messages
+    return 1 if messages == 1 or is_opaque(metadata) else messages
 
 
 def decompressed(metadata: Metadata, payload: memoryview, size_bytes: int | None = None) -> bytes:

@@ -20,6 +20,7 @@ from magnetar.entry import (
     with_schema_version,
     with_transaction,
 )
+from magnetar.entry.encode import NO_COLUMNS
 from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId, new_message_id
 from magnetar.runtime.clock import Clock
@@ -201,12 +202,14 @@ class Batch:
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
             self.count = len(payloads)
-            columns, self.options = self._columns(), []
-            if columns.deliver_at_ms is not None and min(columns.deliver_at_ms) < 0:
-                self.due_ms = list(columns.deliver_at_ms)
-                columns.deliver_at_ms = self._delivery_times_ms(clock, counts_delays)
-            if schema_version != NO_SCHEMA_VERSION:
-                columns.schema_versions = [schema_version] * self.count
+            columns = NO_COLUMNS
+            if self.options or self.sequence_ids or schema_version != NO_SCHEMA_VERSION:
+                columns, self.options = self._columns(), []
+                if columns.deliver_at_ms is not None and min(columns.deliver_at_ms) < 0:
+                    self.due_ms = list(columns.deliver_at_ms)
+                    columns.deliver_at_ms = self._delivery_times_ms(clock, counts_delays)
+                if schema_version != NO_SCHEMA_VERSION:
+                    columns.schema_versions = [schema_version] * self.count
             self.schema_version = schema_version
             self.encoded = encode_batch(
                 producer_name,

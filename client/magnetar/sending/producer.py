@@ -32,6 +32,7 @@ from magnetar.errors import (
 )
 from magnetar.links.connection import PRODUCE, Connections
 from magnetar.links.kept_link import KeptLink
+from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Content, Schema
@@ -47,6 +48,7 @@ from magnetar.transactions.transaction import Transaction, check_open, working
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.frames import encode_batches
+from magnetar.wire.multiplex import Substream
 
 _log = logging.getLogger(__name__)
 
@@ -102,6 +104,10 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """The reason why the broker cannot store messages at the moment."""
         self._space_waiters = Waiters()
         self._writer_woken = Waiters()
+        self._substream: Substream | None = None
+        """The writing task's stream, if it is part of a Multiplex call."""
+        self._sends_soon = False
+        """Whether that call will run `_send_without_task`."""
         self._failures = Failures()
         self._close_requested = self._close_sent = self._had_transaction = False
         self._next_request: bytes | None = None
@@ -698,6 +704,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     async def _write(self, stream: Stream) -> NoReturn:
         core = self._core
+        self._substream = stream.substream if isinstance(stream, MultiplexedStream) else None
+        self._sends_soon = False
         while True:
             if self._next_request is not None:
                 request, self._next_request = self._next_request, None
@@ -720,6 +728,23 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 continue
             await self._until_woken()
             self._writer_woken.wake()
+
+    def _send_without_task(self) -> None:
+        """Queue the next batches in place of the idle writing task, and wake it for any more."""
+        self._sends_soon = False
+        waker, substream = self._waker, self._substream
+        if waker is None or waker.done():
+            return
+        try:
+            if substream and substream.writable and (batches := self._core.next_batches()):
+                if _log.isEnabledFor(logging.DEBUG):
+                    self._log_sent(batches)
+                substream.put(encode_batches(batches))
+        except BaseException as error:  # it must end only this producer's stream
+            waker.set_exception(error)
+            return
+        if self._core.sendable:
+            waker.set_result(None)
 
     def _log_sent(self, batches: list[bytes]) -> None:
         for request in map(request_id.of_batch, batches):
@@ -751,13 +776,14 @@ class Producer(KeptLink, Closable, Generic[Content]):
         if reply.HasField("pace"):
             pace = reply.pace
             self._core.paced(pace.messages_per_s, pace.bytes_per_s, throttled=pace.throttled)
+        receipts = reply.receipts[:]
         if reply.held_up:
             if self._held_up is None:
                 _log.warning("%s: messages wait to be stored: %s", self.topic, reply.held_up)
             self._held_up = NotEnoughBookies(reply.held_up)
-        elif reply.receipts:
+        elif receipts:
             self._held_up = None
-        for receipt in reply.receipts:
+        for receipt in receipts:
             error = to_exception(receipt.error) if receipt.HasField("error") else None
             parts = _stored_parts(receipt) if receipt.parts else ()
             try:
@@ -794,12 +820,20 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._wake()
 
     def _wake(self) -> None:
+        waker, core = self._waker, self._core
+        if waker is None or waker.done() or not (self._keep_alive.due or core.sendable):
+            return
         if (
-            self._waker is not None
-            and not self._waker.done()
-            and (self._core.sendable or self._keep_alive.due)
+            self._substream is None
+            or self._keep_alive.due
+            or self._had_transaction
+            or core.pending_bytes >= core.limits.eager_bytes  # encode it while the call writes
         ):
-            self._waker.set_result(None)
+            waker.set_result(None)
+        elif not self._sends_soon:
+            self._sends_soon = True
+            self._substream.call_before_sending(self._send_without_task)
+            self._writer_woken.wake()  # the send timeout applies even if the call is blocked
 
     def _wake_writer(self) -> None:
         if self._waker is not None and not self._waker.done():

@@ -226,6 +226,7 @@ class ProducerCore:
                 " use a higher id. To resend earlier messages, create a new producer with the same"
                 " name"
             )
+        upcoming = self._upcoming(sequence_id)
         if (
             batch is None
             or batch.delayed is not delayed
@@ -235,14 +236,14 @@ class ProducerCore:
             batch = self._new_batch(sequence_id, delayed, transaction)
         if batch.sequence_ids is not None or sequence_id is not None:
             self._user_numbers = True
-            batch.add_sequence_id(self._upcoming(sequence_id))
+            batch.add_sequence_id(upcoming)
         if options is not None:
             batch.options.append((len(batch.payloads), options))
         batch.payloads.append(content)
         batch.size_bytes += size
         self.pending_bytes += size
         self._refused_bytes = 0
-        self._added_up_to(self._upcoming(sequence_id))
+        self._added_up_to(upcoming)
         if not self.limits.batching:
             self._seal()
         elif (
@@ -456,6 +457,8 @@ class ProducerCore:
     @property
     def sendable(self) -> bool:
         """Whether `next_batches` would return anything now."""
+        if self._open is None and not self._queue:
+            return False
         in_flight = len(self._in_flight)
         if not self._linked or in_flight >= self.limits.batches_in_flight:
             return False
@@ -479,8 +482,6 @@ class ProducerCore:
         size = 0
         while size < self.limits.frame_bytes and self.sendable:
             if not self._queue:
-                if found:  # send the frame as it is, and let the open batch grow
-                    break
                 self._seal()
             batch = self._queue[0]
             encoded = batch.encode(
@@ -495,6 +496,8 @@ class ProducerCore:
             self._in_flight.append(self._queue.popleft())
             found.append(encoded)
             size += len(encoded)
+            if not self._queue:  # send the frame as it is, and let the open batch grow
+                break
         return found
 
     def receipt(
@@ -735,8 +738,8 @@ class ProducerCore:
         batch.encoded = None
         if isinstance(outcome, tuple):
             self.acknowledged_messages += batch.count
-            self._last_acknowledged = batch.last_sequence_id
-            self.last_sequence_id = max(self.last_sequence_id, batch.last_sequence_id)
+            self._last_acknowledged = last = batch.last_sequence_id
+            self.last_sequence_id = max(self.last_sequence_id, last)
         elif self._oldest() is None:
             # The batch is certainly not stored and has no successors, so its ids can be reused.
             self._added_up_to(batch.waiting_sequence_id - 1)

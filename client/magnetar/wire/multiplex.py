@@ -106,6 +106,13 @@ class Substream:
         self._send_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
         self._last_frame = self._multiplexer.put(self.stream_id, payload)
 
+    def call_before_sending(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, just before the call takes its next frame. It must not raise.
+
+        A callback that puts a payload saves a turn of the loop, compared with a task that writes.
+        """
+        self._multiplexer.call_before_sending(callback)
+
     def __aiter__(self) -> Substream:
         return self
 
@@ -241,6 +248,7 @@ class Multiplexer:
         self._sender: asyncio.Future[None] | None = None
         """The future on which `send_forever` waits, or None while it has frames to write."""
         self._flushes = Waiters()
+        self._before_sending: deque[Callable[[], None]] = deque()
 
     def add(self, stream_id: int) -> Substream:
         """Add a stream. Raises InvalidFrame if the id is in use, or too many streams are open."""
@@ -290,6 +298,12 @@ class Multiplexer:
         self.queued_bytes += size_bytes
         return self.sent_frames + len(self._queue)
 
+    def call_before_sending(self, callback: Callable[[], None]) -> None:
+        """See `Substream.call_before_sending`."""
+        self._before_sending.append(callback)
+        if self._sender is not None:
+            self._wake_sender()
+
     async def put_in_turn(self, stream: Substream, payload: bytes) -> None:
         """Wait behind the other writers until the payload is queued, or the stream has ended."""
         queued = self.create_future()
@@ -315,10 +329,13 @@ class Multiplexer:
     async def send_forever(self, write: Callable[[bytes], Awaitable[None]]) -> NoReturn:
         """Pass the queued frames to `write` in order, until it raises or the task is cancelled."""
         while True:
-            while not self._queue:
+            while self._before_sending:
+                self._before_sending.popleft()()
+            if not self._queue:
                 self._sender = sender = self.create_future()
                 self._flushes.wake()
                 await sender
+                continue
             queued = self._queue.popleft()
             self.queued_bytes -= queued.size_bytes
             self.sent_frames += 1
@@ -363,7 +380,10 @@ class Multiplexer:
 
     def _queue_frame(self) -> _QueuedFrame:
         self._queue.append(queued := _QueuedFrame())
+        self._wake_sender()
+        return queued
+
+    def _wake_sender(self) -> None:
         sender, self._sender = self._sender, None
         if sender is not None and not sender.done():
             sender.set_result(None)
-        return queued

@@ -13,7 +13,7 @@ import pytest
 from broker.protocols.rpc.multiplex_call import MultiplexCall
 from broker.protocols.rpc.service import BrokerService
 from magnetar import Client
-from magnetar.errors import OperationTimeout
+from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.links import multiplexing
 from magnetar.links.connection import MULTIPLEX, Owner
 from magnetar.runtime.clock import SystemClock
@@ -103,6 +103,44 @@ async def test_a_message_of_a_blocked_producer_times_out_after_an_idle_time(monk
 
         with pytest.raises(OperationTimeout, match="not acknowledged"):
             await asyncio.wait_for(producer.send(b"x"), 30)
+
+
+async def test_a_message_times_out_while_its_call_cannot_write(monkeypatch):
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        other = await client.create_producer(TOPIC, send_timeout_millis=50)
+        producer = await client.create_producer(TOPIC, send_timeout_millis=50)
+        await until(lambda: len(producer._writer_woken) == 1)
+        blocked = []
+
+        async def block(frame):
+            blocked.append(frame)
+            await asyncio.Event().wait()
+
+        monkeypatch.setattr(producer._stream._call.stream, "write", block)
+        first = other.send(b"blocks the call")
+        await until(lambda: blocked)
+
+        for ticket in (producer.send(b"x"), first):
+            with pytest.raises(OperationTimeout, match="not acknowledged"):
+                await asyncio.wait_for(ticket, 30)
+
+
+async def test_an_error_in_encoding_ends_only_its_producer(monkeypatch):
+    def fail():
+        raise InvalidArgument("cannot encode")
+
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        producer, other = [await client.create_producer(TOPIC) for _ in range(2)]
+        await asyncio.gather(producer.send(b"opens"), other.send(b"opens"))
+        stream = other._stream
+        monkeypatch.setattr(producer._core, "next_batches", fail)
+
+        failing, passing = producer.send(b"x"), other.send(b"y")
+
+        with pytest.raises(InvalidArgument, match="cannot encode"):
+            await failing
+        await passing
+        assert other._stream is stream
 
 
 async def test_an_idle_producer_has_no_timer_on_either_side():
