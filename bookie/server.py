@@ -269,11 +269,13 @@ class _ServerLink:
 
 
 def _logged(add: AddRequest, on_done: Callable[[Status], None]) -> Callable[[Status], None]:
-    """Wrap `on_done` to log the add's outcome with the request id of the producer's batch."""
-    place, extra = f"{add.ledger_id}:{add.entry_id}", {"request_id": of_entry(add.body)}
+    """Wrap `on_done` to log each entry's outcome with the request id of the producer's batch."""
+    entries = [(one.entry_id, of_entry(one.body)) for one in add.singles()]
 
     def log_and_reply(status: Status) -> None:
-        _log.debug("adding entry %s: %s", place, status.name, extra=extra)
+        for entry_id, request_id in entries:
+            place, extra = f"{add.ledger_id}:{entry_id}", {"request_id": request_id}
+            _log.debug("adding entry %s: %s", place, status.name, extra=extra)
         on_done(status)
 
     return log_and_reply
