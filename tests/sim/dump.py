@@ -71,9 +71,8 @@ async def _entries(
     rotten = bool(bookie.machine.rotten)
     at = 0
     while at <= last_entry:
-        reply = await storage.read(
-            ReadRequest(ledger_id, at, last_entry + 1 - at, 1 << 20)  # type: ignore[arg-type]
-        )
+        # One at a time, because a longer read finds the rest of a group without the index.
+        reply = await storage.read(ReadRequest(ledger_id, at, 1, 1 << 20))  # type: ignore[arg-type]
         for entry in reply.entries:
             world.values.check(f"dump of {bookie.name}", ledger_id, entry.entry_id, entry.body)
             found.add(entry.entry_id)
