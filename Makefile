@@ -11,7 +11,11 @@ installed := .venv/.set-up
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
 
-setup: $(installed) ## Create .venv with everything that this tree needs (Python 3.11 or newer)
+setup: $(installed) ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
+
+ifeq ($(origin PYTHON),command line)
+.PHONY: $(installed)
+endif
 
 $(installed): pyproject.toml constraints.txt scripts/setup
 	@PYTHON="$(PYTHON)" scripts/setup

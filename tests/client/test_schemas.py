@@ -130,7 +130,7 @@ def test_a_value_of_another_type_is_refused(schema, value):
     [
         (StringSchema(), b"\xff", "utf-8"),
         (JsonSchema(), b"", "Expecting value"),
-        (JsonSchema(), b"[" * 100_000, "recursion"),
+        (JsonSchema(), b"[" * 100_000, "(recursion|Stack overflow).* while decoding"),
         (JsonSchema(dict), b"[]", "expected dict"),
         (JsonSchema(Line), b'{"item":"a"}', "count"),
         (ProtobufNativeSchema(Duration), b"\xff", "parsing"),
