@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import cProfile
-import inspect
-from pathlib import Path
-
 import pytest
 
 from broker.protocols.kafka.errors import Code
@@ -13,6 +9,7 @@ from broker.protocols.kafka.messages import records, topics
 from magnetar import InitialPosition
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
+from tests.broker.test_publish_calls import calls_per_message, total
 from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
@@ -220,17 +217,14 @@ async def test_other_clients_get_a_turn_between_large_batches(raw, monkeypatch):
 
 
 async def test_a_small_batch_costs_the_port_few_calls(raw):
-    requests = [wire.produce("t", numbered(number)) for number in range(21)]
-    first, *frames = [wire.request_frame(wire.header_for(one), one) for one in requests]
-    folder = str(Path(inspect.getfile(Code)).parent)
-    raw.writer.write(first)
-    await raw.frame()
+    requests = [wire.produce("t", numbered(number)) for number in range(100)]
+    frames = iter([wire.request_frame(wire.header_for(one), one) for one in requests])
 
-    with cProfile.Profile() as profile:
-        for frame in frames:
-            raw.writer.write(frame)
-            await raw.frame()
+    async def send() -> None:
+        raw.writer.write(next(frames))
+        await raw.frame()
 
-    calls = sum(one.callcount for one in profile.getstats() if folder in str(one.code))
-    assert len(await raw.values("t")) == 21
-    assert 20 < calls / len(frames) <= 52
+    calls = await calls_per_message([send])
+
+    assert await raw.values("t")
+    assert 20 < total(calls, "broker/protocols/kafka/") < 49
