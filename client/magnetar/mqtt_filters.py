@@ -36,7 +36,8 @@ def _fits(text: str, max_bytes: int) -> bool:
 
 
 def is_topic(text: str) -> bool:
-    return _fits(text, MAX_TOPIC_BYTES) and "+" not in text and "#" not in text
+    is_plain = 0 < len(text) < MAX_LEVELS and text.isprintable()
+    return (is_plain or _fits(text, MAX_TOPIC_BYTES)) and "+" not in text and "#" not in text
 
 
 def is_filter(text: str) -> bool:

@@ -11,11 +11,13 @@ from google.protobuf.message import DecodeError
 from broker.features.mqtt.events_pb2 import Message
 from magnetar.entry import Columns, EntryView, WireProtocol, encode_batch
 from magnetar.entry.headers import TAG_PROPERTY
+from magnetar.entry.layout import Flag
 from magnetar.mqtt_filters import DEFAULT_TOPIC, is_topic
 
 OVERHEAD_BYTES: Final = 96
 PROPERTY_OVERHEAD_BYTES: Final = 8
 MAX_QOS: Final = 2
+_OPTIONAL_COLUMNS: Final = Flag.PROPERTIES | Flag.TAGS | Flag.EXPIRES
 _ENVELOPE: Final = bytes([WireProtocol.MQTT])
 
 
@@ -86,6 +88,9 @@ def heading_at(view: EntryView, index: int) -> Message:
 def with_content(message: Message, view: EntryView, index: int, append_time_ms: int) -> Stored:
     """Add the payload, properties and expiry to a message that `heading_at` has returned."""
     message.payload = view.payload(index)
+    if not view.header.flags & _OPTIONAL_COLUMNS:
+        message.ttl_ms = 0
+        return Stored(message, 0)
     if not message.user_properties:
         pairs = view.properties(index)
         if (tag := view.tag(index)) is not None:

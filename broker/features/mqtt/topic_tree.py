@@ -61,8 +61,11 @@ class TopicTree(Generic[Value]):
                 if wildcards and "#" in children:
                     found.append(children["#"])
             nodes, wildcards = following, True
-        found += nodes
-        found += [node._children["#"] for node in nodes if "#" in node._children]
+            if not nodes:
+                break
+        else:
+            found += nodes
+            found += [node._children["#"] for node in nodes if "#" in node._children]
         return [node._value for node in found if node._value is not None]
 
     def topics_for(self, topic_filter: str) -> Iterator[Value]:

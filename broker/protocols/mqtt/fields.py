@@ -66,6 +66,10 @@ Properties = dict[Property, Any]
 
 def varint_at(data: bytes | bytearray, at: int) -> tuple[int, int] | None:
     """Return a variable byte integer and the position after it, or None if it is incomplete."""
+    if at >= len(data):
+        return None
+    if data[at] < 0x80:
+        return data[at], at + 1
     value = 0
     for size, byte in enumerate(data[at : at + 4]):
         value |= (byte & 0x7F) << 7 * size
@@ -125,7 +129,8 @@ class Reader:
         return self._data[start : self._at]
 
     def rest(self) -> bytes:
-        return self.take(len(self._data) - self._at)
+        start, self._at = self._at, len(self._data)
+        return self._data[start:]
 
     def number(self, size: int) -> int:
         """Read an unsigned big-endian integer of `size` bytes."""
@@ -139,7 +144,7 @@ class Reader:
 
     def binary(self) -> bytes:
         """Read bytes that follow their length in two bytes."""
-        return self.take(self.number(2))
+        return self.take(int.from_bytes(self.take(2)))
 
     def text(self) -> str:
         """Read a string, which must be UTF-8 without control characters."""
@@ -153,7 +158,7 @@ class Reader:
 
     def packet_id(self) -> int:
         """Read a packet id, which must not be 0."""
-        if not (found := self.number(2)):
+        if not (found := int.from_bytes(self.take(2))):
             raise Refusal(Reason.PROTOCOL_ERROR, "invalid packet id 0; use 1 to 65,535")
         return found
 

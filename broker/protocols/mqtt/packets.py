@@ -58,6 +58,9 @@ _OF_CONNECT: Final = (
 )
 _WITH_FLAG: Final = (Event.PUBREL, Event.SUBSCRIBE, Event.UNSUBSCRIBE)
 _ACKNOWLEDGEMENTS: Final = (Event.PUBACK, Event.PUBREC, Event.PUBREL, Event.PUBCOMP)
+_PUBACK: Final = Event.PUBACK << 4
+_PLAIN_PUBACK: Final = bytes([_PUBACK, 2])
+"""The start of a PUBACK that has only a packet id, which is the same in all versions."""
 _RETURN_CODES: Final[dict[int, int]] = {
     Reason.SUCCESS: 0,
     Reason.UNSUPPORTED_VERSION: 1,
@@ -129,6 +132,8 @@ class Codec:
 
     def decode(self, first_byte: int, body: bytes) -> Event:
         """Decode any packet after CONNECT."""
+        if first_byte == _PUBACK and len(body) == 2 and (packet_id := int.from_bytes(body)):
+            return Event(kind=Event.PUBACK, packet_id=packet_id)
         kind, flags, data = first_byte >> 4, first_byte & 15, Reader(body)
         if kind == Event.PUBLISH:
             return self._decode_publish(flags, data)
@@ -161,7 +166,7 @@ class Codec:
             raise InvalidFrame("malformed PUBLISH: invalid QoS 3")
         topic = data.text()
         event = Event(kind=Event.PUBLISH, packet_id=data.packet_id() if qos else 0)
-        properties = self._properties(data, *_OF_PUBLISH)
+        properties = data.properties(_OF_PUBLISH) if self.version == V5 else {}
         if Property.TOPIC_ALIAS in properties:
             raise Refusal(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
         _fill(event.message, topic, qos, bool(flags & 1), properties)
@@ -193,6 +198,8 @@ class Codec:
         kind = event.kind
         if kind == Event.PUBLISH:
             return self._encode_publish(event)
+        if kind == Event.PUBACK and not event.reason:
+            return _PLAIN_PUBACK + event.packet_id.to_bytes(2)
         if kind == Event.PINGRESP:
             return _packet(kind << 4, b"")
         if self.version != V5:
