@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from types import UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin
 
 from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message import Message
@@ -47,7 +49,7 @@ def name_of(handler: Callable[..., object]) -> str:
 def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signature:
     """Inspect a handler. A given schema replaces that of the annotation. Raises InvalidArgument."""
     check_schema(schema)
-    parameters = list(inspect.signature(handler).parameters.values())
+    parameters = list(_inspected(handler).parameters.values())
     required = [
         one for one in parameters if one.default is one.empty and "VAR" not in one.kind.name
     ]
@@ -65,6 +67,14 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
         schema._is_checked = False
     takes_message = bool(others) or not takes_value or _has_optional_message(handler, parameters)
     return Signature(schema, takes_value, takes_message)
+
+
+def _inspected(handler: Callable[..., object]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):  # it evaluates annotations now, and some names may be undefined
+        from annotationlib import Format
+
+        return inspect.signature(handler, annotation_format=Format.FORWARDREF)
+    return inspect.signature(handler)
 
 
 def _has_optional_message(
@@ -90,14 +100,18 @@ def _is_message(annotation: object) -> bool:
 
 def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) -> Any:
     """Evaluate one annotation. Others, such as the result's, may be only for type checkers."""
-    if not isinstance(parameter.annotation, str):
-        return parameter.annotation
-    function: Any = handler
-    while not inspect.isroutine(function := inspect.unwrap(function)):
-        function = getattr(function, "func", None) or function.__call__
+    annotation = parameter.annotation
+    if isinstance(annotation, ForwardRef):
+        annotation = annotation.__forward_arg__
+    if not isinstance(annotation, str):
+        return annotation
+    function: Any = inspect.unwrap(handler)
+    # From Python 3.14 on, a `partial` counts as a routine.
+    while isinstance(function, partial) or not inspect.isroutine(function):
+        function = inspect.unwrap(getattr(function, "func", None) or function.__call__)
     names = getattr(function, "__globals__", {})
     try:
-        found = eval(parameter.annotation, names)
+        found = eval(annotation, names)
         return eval(found, names) if isinstance(found, str) else found
     except Exception as error:
         raise InvalidArgument(
@@ -108,6 +122,6 @@ def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) ->
 
 def _wrong_parameters(handler: Callable[..., object]) -> InvalidArgument:
     return InvalidArgument(
-        f"cannot call {name_of(handler)}{inspect.signature(handler)}; a handler takes a value, a"
+        f"cannot call {name_of(handler)}{_inspected(handler)}; a handler takes a value, a"
         " Message, or a value and then a Message"
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import re
+import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -80,6 +81,16 @@ JOB = b'{"number":1}'
 )
 def test_the_annotation_selects_the_arguments(handler, payload, expected):
     assert arguments(handler, payload) == expected
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
+def test_a_deferred_annotation_must_be_defined_only_if_it_selects_the_schema():
+    source = "def known(job: Job) -> Missing: ...\ndef unknown(job: Missing): ..."
+    exec(compile(source, "handlers.py", "exec", dont_inherit=True), names := {"Job": Job})
+
+    assert arguments(names["known"], JOB) == [Job(1)]
+    with pytest.raises(InvalidArgument, match="cannot find the type of 'job' in unknown"):
+        arguments(names["unknown"], JOB)
 
 
 def test_constraints_apply_and_a_schema_replaces_the_annotation():
