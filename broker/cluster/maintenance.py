@@ -149,7 +149,7 @@ class Maintenance:
     async def _maintain_forever(self) -> None:
         for turn in count():
             await self._clock.sleep(self._limits.maintenance_interval_s)
-            self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
+            await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
             for _ in range(MAX_POSTPONED_S):
                 if not self._registry.is_loading_many():
                     break

@@ -7,9 +7,12 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from broker.topic.log.stored_entry import StoredEntry
+from magnetar.runtime.clock import yield_to_loop
 
 ENTRY_OVERHEAD_BYTES = 300
 """The memory that an entry uses besides its body, so that tiny entries count towards the limit."""
+EVICTED_PER_TURN = 100
+"""The max number of entries that are evicted by age in one turn of the event loop."""
 
 
 class TailCache:
@@ -31,17 +34,28 @@ class TailCache:
         self._entries[key] = entry
         self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
         while self.size_bytes > self._limit_bytes and self._entries:
-            self.size_bytes -= len(self._entries.popitem(False)[1].body) + ENTRY_OVERHEAD_BYTES
+            self._evict_oldest()
 
-    def evict_before(self, time_ms: int) -> None:
-        """Evict the oldest entries, up to the first one that was appended at or after this time."""
-        while self._entries and next(iter(self._entries.values())).append_time_ms < time_ms:
-            self._evict(next(iter(self._entries)))
+    async def evict_before(self, time_ms: int) -> None:
+        """Evict the oldest entries, up to the first one that was appended at or after this time.
+
+        Other work runs in between, because evicting a cache full of small entries takes 50 ms.
+        """
+        for evicted in range(1, len(self._entries) + 1):
+            oldest = next(iter(self._entries.values()), None)
+            if oldest is None or oldest.append_time_ms >= time_ms:
+                return
+            self._evict_oldest()
+            if evicted % EVICTED_PER_TURN == 0:
+                await yield_to_loop()
 
     def evict_ledger(self, ledger_id: int, entries: int) -> None:
         """Evict what is left of a ledger with this number of entries."""
         while (ledger_id, entries := entries - 1) in self._entries:
             self._evict((ledger_id, entries))
+
+    def _evict_oldest(self) -> None:
+        self.size_bytes -= len(self._entries.popitem(last=False)[1].body) + ENTRY_OVERHEAD_BYTES
 
     def _evict(self, key: tuple[int, int]) -> None:
         self.size_bytes -= len(self._entries.pop(key).body) + ENTRY_OVERHEAD_BYTES

@@ -100,7 +100,7 @@ async def test_what_was_read_ahead_by_priority_is_erased(cluster):
     await publish(cluster, *(f"k{n}=1" for n in range(5)), "ann=secret", "ann=", priority=5)
     await cluster.topics.unload(TOPIC)
     for node in cluster.nodes:
-        node.broker.parts.cache.evict_before(1 << 62)
+        await node.broker.parts.cache.evict_before(1 << 62)
     consumer = await cluster.client.subscribe(
         TOPIC, "s", consumer_type=ConsumerType.Shared, receiver_queue_size=1
     )

@@ -92,7 +92,7 @@ async def test_a_stalled_consumer_does_not_get_what_was_read_ahead_for_it(cluste
     await publish(cluster, *(f"k{n}=1" for n in range(5)), "ann=secret", "ann=")
     await cluster.topics.unload(TOPIC)
     for node in cluster.nodes:
-        node.broker.parts.cache.evict_before(1 << 62)
+        await node.broker.parts.cache.evict_before(1 << 62)
     consumer = await cluster.client.subscribe(
         TOPIC, "s", initial_position=InitialPosition.Earliest, receiver_queue_size=1
     )
