@@ -161,6 +161,10 @@ class ManagedLog(LogPositions):
         """The topic's record as it was last written."""
         return self._owned.record
 
+    def record_version(self) -> int:
+        """Return the version of the metadata node that holds `record`."""
+        return self._owned.node_version
+
     @property
     def doomed_ledgers(self) -> tuple[LedgerId, ...]:
         """The ledgers that are marked for deletion but may still exist."""

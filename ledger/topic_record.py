@@ -138,6 +138,11 @@ class OwnedTopic:
             f"cannot take ownership of topic {topic}: it was taken by {record.owner}"
         )
 
+    @property
+    def node_version(self) -> int:
+        """The version of the metadata node that holds `record`."""
+        return self._version.node
+
     def fence(self, reason: str) -> None:
         """Make all further updates fail with LedgerFenced."""
         if self._fenced is None:

@@ -93,7 +93,7 @@ class LedgerWriterHandle:
         """
         self._cancels = [
             directory.on_change(self._bookies_changed),
-            records.repository.watch(self.ledger_id, self._record_may_have_changed),
+            records.repository.watch(self.ledger_id, core.version, self._record_may_have_changed),
         ]
 
     @property

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Generic, ParamSpec
 
-from metadata.store import Cancel
+from metadata.store import Cancel, KnownVersion
 
 P = ParamSpec("P")
 
@@ -63,12 +63,18 @@ class Watches:
     """
 
     def __init__(self) -> None:
-        self._by_path: dict[str, Callbacks[[]]] = {}
-        self._due: dict[str, None] = {}
+        self._by_path: dict[str, Callbacks[[int | None]]] = {}
+        self._due: dict[str, int | None] = {}
 
-    def add(self, path: str, callback: Callable[[], None]) -> Cancel:
+    def add(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
+        def call_unless_known(version: int | None) -> None:
+            if known is None or version != known():
+                callback()
+
         callbacks = self._by_path.setdefault(path, Callbacks())
-        cancel_one = callbacks.add(callback)
+        cancel_one = callbacks.add(call_unless_known)
 
         def cancel() -> None:
             cancel_one()
@@ -88,16 +94,17 @@ class Watches:
         self._by_path.clear()
         self._due.clear()
 
-    def changed(self, path: str) -> None:
+    def changed(self, path: str, version: int | None = None) -> None:
         """Schedule the callbacks that watch `path` for a later iteration of the event loop.
 
-        If the path changes again before the callbacks run, they still run only once.
+        If the path changes again before the callbacks run, they still run only once. If the node's
+        `version` is given, the watchers that know it are skipped.
         """
         if path not in self._by_path:
             return
         if not self._due:
             asyncio.get_running_loop().call_soon(self._fire_due)
-        self._due[path] = None
+        self._due[path] = version if self._due.get(path, version) == version else None
 
     def all_changed(self) -> None:
         """Schedule all callbacks, because changes may have been missed while disconnected."""
@@ -106,7 +113,7 @@ class Watches:
 
     def _fire_due(self) -> None:
         due, self._due = self._due, {}
-        for path in due:
+        for path, version in due.items():
             callbacks = self._by_path.get(path)
             if callbacks is not None:
-                callbacks.fire()
+                callbacks.fire(version)

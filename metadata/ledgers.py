@@ -380,9 +380,9 @@ class LedgerRepository:
         base = ledger_id >> 12 << 12
         return frozenset(LedgerId(base | int(name, 16)) for name in names)
 
-    def watch(self, ledger_id: LedgerId, callback: Callable[[], None]) -> Cancel:
-        """Call `callback` after the record changes, and after a reconnect."""
-        return self.store.watch(paths.ledger(ledger_id), callback)
+    def watch(self, ledger_id: LedgerId, version: int, callback: Callable[[], None]) -> Cancel:
+        """Call `callback` after the record changes from `version`, and after a reconnect."""
+        return self.store.watch(paths.ledger(ledger_id), callback, lambda: version)
 
 
 def _encode_next(ledger_id: int) -> bytes:

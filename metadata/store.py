@@ -31,6 +31,9 @@ MAX_VALUE_BYTES: Final = 1_000_000
 
 Cancel = Callable[[], None]
 """A function that removes a watch or callback. Calling it again does nothing."""
+KnownVersion = Callable[[], int]
+"""Returns a version of a watched node for which the watcher needs no call, or `ABSENT`."""
+ABSENT: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,12 +128,17 @@ class MetadataStore(Protocol):
         Raises NotFound only if the node is certainly absent.
         """
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
         """Call `callback` after a node is created, changed or deleted, or its children change.
 
         The node need not exist. No later change is missed, but several changes may run the callback
         only once. The callback also runs after a reconnect, and possibly once when the watch is
         set.
+
+        A store may omit a call if it finds the node at the version that `known` returns. It never
+        omits the call for a creation, a deletion, a change of children or a reconnect.
         """
 
     async def close(self) -> None:

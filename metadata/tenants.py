@@ -11,7 +11,7 @@ from magnetar.errors import InvalidFrame
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
-from metadata.store import Cancel, MetadataStore, child_names
+from metadata.store import ABSENT, Cancel, MetadataStore, child_names
 from metadata.topics import names_in_buckets
 
 
@@ -305,7 +305,8 @@ class PolicyRepository:
         return await names_in_buckets(self._store, folder, tenant, namespace)
 
     def watch_topic(self, name: str, callback: Callable[[], None]) -> Cancel:
-        return self._store.watch(paths.topic_policies(name), callback)
+        """Call `callback` after the topic's policies change. Read them only after this call."""
+        return self._store.watch(paths.topic_policies(name), callback, lambda: ABSENT)
 
     async def _get(self, path: str) -> tuple[PoliciesRecord, int]:
         record = await self._store.get(path)

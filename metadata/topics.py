@@ -28,7 +28,7 @@ from metadata.ledger_pages import LedgerInfo as LedgerInfo
 from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
 from metadata.records import Json, RecordReader, encode_record
 from metadata.scheduled_topics import ScheduledTopics
-from metadata.store import Cancel, MetadataStore, child_names
+from metadata.store import Cancel, KnownVersion, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
 from metadata.unloaded_state import UnloadedState, decode_unloaded, encode_unloaded
 
@@ -411,9 +411,14 @@ class TopicRepository:
         folder = paths.topics_of(tenant, namespace)
         return await names_in_buckets(self._store, folder, tenant, namespace)
 
-    def watch(self, name: str, callback: Callable[[], None]) -> Cancel:
-        """Call `callback` after the record changes, and after a reconnect."""
-        return self._store.watch(paths.topic(name), callback)
+    def watch(
+        self, name: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
+        """Call `callback` after the record changes, and after a reconnect.
+
+        `MetadataStore.watch` describes `known`.
+        """
+        return self._store.watch(paths.topic(name), callback, known)
 
 
 async def names_in_buckets(

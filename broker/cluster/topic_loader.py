@@ -135,7 +135,8 @@ class TopicLoader:
         if self.membership.registration is not me or topic.closed:
             topic.abandon()
             raise NotOwner(f"this broker lost {name} while loading it; look it up again")
-        self.takeovers.watch(topic, log.managed.owner)
+        assert isinstance(log.managed, ManagedLog)
+        self.takeovers.watch(topic, log.managed.owner, log.managed.record_version)
         if policy_changes != self.maintenance.policy_changes:
             # The change was applied only to the topics that were already loaded.
             self.maintenance.follow_policies()

@@ -32,7 +32,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.callbacks import Callbacks, Watches
-from metadata.store import Cancel, Guard, Record, SessionState, check_path
+from metadata.store import Cancel, Guard, KnownVersion, Record, SessionState, check_path
 from metadata.tree import NO_SESSION, Changes, Node, Tree
 
 DEFAULT_SESSION_TIMEOUT_S: Final = 6.0
@@ -463,7 +463,9 @@ class EmbeddedSession:
         self._check_session()
         return await self._store.run(lambda tree: tree.children(path))
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
         check_path(path)
         cancel_own = self._own_watches.add(path, callback)
         cancel_store = self._store.watches.add(path, callback)

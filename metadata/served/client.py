@@ -43,7 +43,15 @@ from metadata.served.wire import (
     RequestKind,
     decode_names,
 )
-from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value
+from metadata.store import (
+    Cancel,
+    Guard,
+    KnownVersion,
+    Record,
+    SessionState,
+    check_path,
+    check_value,
+)
 from metadata.tree import NO_SESSION, check_version
 
 __all__ = ["MetadataServer", "ServedStore"]
@@ -169,7 +177,9 @@ class ServedStore:
     async def children(self, path: str) -> list[str]:
         return decode_names((await self._call(RequestKind.CHILDREN, path)).body)
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
         check_path(path)
         if self._link is not None and not self._watches.is_watched(path):
             self._link.send(RequestKind.WATCH, path)

@@ -6,6 +6,7 @@ Modules, in reading order:
 - `kazoo_window`: limits the requests in flight, and passes responses to the event loop
 - `write_batches`: sends concurrent writes as one `multi` request
 - `kazoo_batches`: makes kazoo send and receive many requests per system call
+- `kazoo_reads`: starts the most frequent requests without kazoo's checks
 - `kazoo_links`: makes kazoo give up on a dead server sooner, and reconnect after any error
 - `kazoo_lookups`: resolves server names concurrently
 - `kazoo_tls`: adds TLS to kazoo's connections

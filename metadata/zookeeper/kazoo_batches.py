@@ -7,8 +7,10 @@ Encoding, decoding and error handling remain kazoo's.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from types import SimpleNamespace
@@ -19,17 +21,35 @@ _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteEr
 
 
 class _Wakeup:
-    """Replaces both ends of the socket pair that wakes kazoo's thread, with one byte per batch."""
+    """Replaces both ends of the socket pair that wakes kazoo's thread, with one byte per batch.
 
-    def __init__(self) -> None:
+    The event loop sends the byte in its next turn, so the requests of one turn are one batch.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, loop_thread: int) -> None:
+        self._loop, self._loop_thread = loop, loop_thread
         self._reader, self._writer = socket.socketpair()
+        self._is_scheduled = False
+        self._is_closed = False
         self._is_set = False
         self.fileno = self._reader.fileno
 
-    def send(self, byte: bytes) -> None:
+    def send(self, _byte: bytes) -> None:
+        if self._is_closed or threading.get_ident() != self._loop_thread:
+            self._set()
+        elif not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._set_after_turn)
+
+    def _set_after_turn(self) -> None:
+        self._is_scheduled = False
+        with suppress(OSError):  # kazoo has stopped meanwhile, which fails its queued requests
+            self._set()
+
+    def _set(self) -> None:
         if not self._is_set:
             self._is_set = True
-            self._writer.send(byte)
+            self._writer.send(b"\0")
 
     def recv(self, _size: int) -> None:
         """Do nothing. kazoo calls this after each request."""
@@ -40,13 +60,14 @@ class _Wakeup:
         self._is_set = False
 
     def close(self) -> None:
+        self._is_closed = True
         self._is_set = False  # so that a later `send` fails, as kazoo expects
         self._reader.close()
         self._writer.close()
 
 
 class KazooBatches:
-    """Patches a kazoo client that has not been started."""
+    """Patches a kazoo client that has not been started. Create it on the event loop."""
 
     def __init__(self, client: Any, result_type: Callable[[object], object]) -> None:
         self._client = client
@@ -58,7 +79,10 @@ class KazooBatches:
         self._unsent: list[bytes] | None = None
         self._unread = bytearray()
         self._reads_ahead = False
-        client.handler.create_socket_pair = lambda: (_Wakeup(),) * 2
+        loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
+        client.handler.create_socket_pair = lambda: (_Wakeup(loop, loop_thread),) * 2
+        # The store's watches only pass the event to the loop, so they need no thread of their own.
+        client.handler.dispatch_callback = lambda callback: callback.func(*callback.args)
         # A result whose handler is not running calls its callbacks in the thread that sets it.
         inline = SimpleNamespace(running=False)
         client.handler.async_result = lambda: result_type(inline)

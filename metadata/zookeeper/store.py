@@ -54,10 +54,21 @@ from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
 from metadata.paths import is_leaf
 from metadata.shutdown import MAX_SILENCE_S
-from metadata.store import Cancel, Guard, Record, SessionState, check_path, check_value, parent_of
+from metadata.store import (
+    ABSENT,
+    Cancel,
+    Guard,
+    KnownVersion,
+    Record,
+    SessionState,
+    check_path,
+    check_value,
+    parent_of,
+)
 from metadata.tree import check_version
 from metadata.zookeeper.kazoo_batches import KazooBatches
 from metadata.zookeeper.kazoo_links import KazooLinks
+from metadata.zookeeper.kazoo_reads import KazooReads
 from metadata.zookeeper.kazoo_tls import KazooTls
 from metadata.zookeeper.kazoo_window import KazooWindow, Settle
 from metadata.zookeeper.write_batches import Write, WriteBatches
@@ -181,6 +192,7 @@ class ZooKeeperStore:
             client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError
         )
         self._writes = WriteBatches(self._window, client.transaction)
+        self._kazoo_reads = KazooReads(client)
         self._reading: set[tuple[object, str]] = set()
         self._reads: SharedCalls[tuple[object, str], Any] = SharedCalls()
         self._session_id = 0
@@ -289,7 +301,7 @@ class ZooKeeperStore:
         return self._listeners.add(callback)
 
     async def get(self, path: str) -> Record:
-        value, stat = await self._read(self._client.get_async, path)
+        value, stat = await self._read(self._kazoo_reads.get, path)
         return Record(value, stat.version)
 
     async def children(self, path: str) -> list[str]:
@@ -387,10 +399,12 @@ class ZooKeeperStore:
                 f" add the line `certificate {own[0].id.id}` to that file"
             )
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
         check_path(path)
         is_first = not self._watches.is_watched(path)
-        cancel = self._watches.add(path, callback)
+        cancel = self._watches.add(path, callback, known)
         if is_first and self._state is SessionState.CONNECTED:
             self._arm(path)
         return cancel
@@ -541,14 +555,14 @@ class ZooKeeperStore:
 
     # Watches.
 
-    def _arm(
-        self, path: str, *, node: bool = True, children: bool = True, after_reconnect: bool = False
-    ) -> None:
-        """Set a one-time watch on a node, its children, or both.
+    def _arm(self, path: str, event: str | None = None, *, after_reconnect: bool = False) -> None:
+        """Set the one-time watches on a node and its children, or those that `event` has consumed.
 
         The path's callbacks run once the watch is set. A failure needs no retry here: it means that
         the connection broke, and every reconnect sets all watches again.
         """
+        node = event != EventType.CHILD
+        children = event not in (EventType.CHANGED, EventType.DELETED) and not is_leaf(path)
         fired = self._armed.get(path)
         if fired is None:
 
@@ -559,15 +573,17 @@ class ZooKeeperStore:
             self._armed[path] = fired
 
         def on_watch_set(value: Any, error: BaseException | None) -> None:
-            if error is None or isinstance(error, kazoo_errors.NoNodeError):
+            if error is None and not children and not after_reconnect:
+                self._watches.changed(path, _comparable_version(value, event))
+            elif error is None or isinstance(error, kazoo_errors.NoNodeError):
                 self._watches.changed(path)
 
         def is_watched() -> bool:
             return self._watches.is_watched(path)
 
         full, client = self._full(path), self._client
-        requests = [client.exists_async] if node else []
-        requests += [client.get_children_async] if children and not is_leaf(path) else []
+        requests = [self._kazoo_reads.exists] if node else []
+        requests += [client.get_children_async] if children else []
         for request in requests:
             self._window.submit(
                 partial(request, full, watch=fired),
@@ -581,11 +597,7 @@ class ZooKeeperStore:
         if not self._watches.is_watched(path):
             self._armed.pop(path, None)
         elif self._state is SessionState.CONNECTED:
-            self._arm(
-                path,
-                node=event != EventType.CHILD,
-                children=event not in (EventType.CHANGED, EventType.DELETED),
-            )
+            self._arm(path, event)
 
     # The session.
 
@@ -679,6 +691,16 @@ class ZooKeeperStore:
             with contextlib.suppress(OSError):
                 # An SSLSocket's own method would let kazoo's thread write without TLS.
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+
+def _comparable_version(stat: Any, event: str | None) -> int | None:
+    """Return the version at which a watch found its node, or None if all watchers must be called.
+
+    Versions start again when a node is recreated, so they say nothing after a creation or deletion.
+    """
+    if stat is None:
+        return ABSENT if event is None else None
+    return stat.version if event in (None, EventType.CHANGED) else None
 
 
 def _ignore(value: Any, error: BaseException | None) -> None:

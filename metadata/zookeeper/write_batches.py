@@ -15,7 +15,9 @@ from typing import Any, Final
 from metadata.zookeeper.kazoo_window import KazooWindow, Settle
 
 MAX_REQUESTS_IN_FLIGHT: Final = 4
-"""A write is sent at once unless this many requests are in flight. Then it waits for a batch."""
+"""The writes of one turn of the event loop are sent together, unless this many requests are in
+flight. Then they wait for a response.
+"""
 MAX_BATCH_WRITES: Final = 64
 MAX_BATCH_BYTES: Final = 128 << 10
 """Well below ZooKeeper's max request size of 1 MB. A larger write is sent alone."""
@@ -41,18 +43,28 @@ class WriteBatches:
         self._transaction = transaction
         self._waiting: deque[Write] = deque()
         self._requests = 0
+        self._is_scheduled = False
 
     def submit(self, write: Write) -> None:
         while self._waiting and self._waiting[0].response.done():  # timed out during an outage
             self._waiting.popleft()
         self._waiting.append(write)
-        if self._requests < MAX_REQUESTS_IN_FLIGHT:
-            self._submit_batch()
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            write.response.get_loop().call_soon(self._submit_after_turn)
 
     def fail(self, error: BaseException) -> None:
         """Fail the unsent writes, because the session has ended."""
         while self._waiting:
             self._waiting.popleft().settle(None, error)
+
+    def _submit_after_turn(self) -> None:
+        self._is_scheduled = False
+        self._submit_waiting()
+
+    def _submit_waiting(self) -> None:
+        while self._waiting and self._requests < MAX_REQUESTS_IN_FLIGHT:
+            self._submit_batch()
 
     def _submit_batch(self) -> None:
         batch: list[Write] = []
@@ -71,8 +83,7 @@ class WriteBatches:
                     self._submit_alone(write)
                 else:
                     write.settle(outcomes, error)
-            while self._waiting and self._requests < MAX_REQUESTS_IN_FLIGHT:
-                self._submit_batch()
+            self._submit_waiting()
 
         self._requests += 1
         self._window.submit(lambda: self._commit(batch), settle, is_wanted=take)

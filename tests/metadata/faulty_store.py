@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from magnetar.errors import ConnectionLoss
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from metadata.store import Cancel, Guard, Record, SessionState
+from metadata.store import Cancel, Guard, KnownVersion, Record, SessionState
 
 T = TypeVar("T")
 
@@ -60,8 +60,10 @@ class FaultyStore:
     def on_session(self, callback: Callable[[SessionState], None]) -> Cancel:
         return self.session.on_session(callback)
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
-        return self.session.watch(path, callback)
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Cancel:
+        return self.session.watch(path, callback, known)
 
     async def get(self, path: str) -> Record:
         return await self._with(self.read_faults, self.session.get(path))

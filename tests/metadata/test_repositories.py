@@ -173,7 +173,7 @@ async def test_a_lost_allocation_skips_its_id(faulty: FaultyStore) -> None:
 
 async def test_a_ledger_lives_under_compare_and_set(faulty: FaultyStore) -> None:
     ledgers, metadata, watcher = LedgerRepository(faulty), _ledger(5), Signal()
-    ledgers.watch(LedgerId(5), watcher)
+    ledgers.watch(LedgerId(5), 0, watcher)
     assert await ledgers.create(metadata) == 0
     with pytest.raises(AlreadyExists):
         await ledgers.create(metadata)

@@ -24,7 +24,15 @@ from magnetar.errors import (
     NotFound,
     SessionExpired,
 )
-from metadata.store import Guard, Record, SessionState, check_path, check_value, parent_of
+from metadata.store import (
+    Guard,
+    KnownVersion,
+    Record,
+    SessionState,
+    check_path,
+    check_value,
+    parent_of,
+)
 from tests.sim.loop import SimLoop
 from tests.sim.network import Fabric, Host
 from tests.sim.trace import Trace
@@ -412,7 +420,9 @@ class SimStore:
         for callback in list(self.watches.get(path, ())):
             callback()
 
-    def watch(self, path: str, callback: Callable[[], None]) -> Callable[[], None]:
+    def watch(
+        self, path: str, callback: Callable[[], None], known: KnownVersion | None = None
+    ) -> Callable[[], None]:
         self.watches.setdefault(path, []).append(callback)
 
         def cancel() -> None:

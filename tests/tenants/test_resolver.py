@@ -216,7 +216,9 @@ async def test_a_watch_that_calls_back_once_it_is_set_starts_no_loop(
     loop = asyncio.get_running_loop()
     watch = session.watch
 
-    def calling_back_once(path: str, callback: Callable[[], None]) -> Callable[[], None]:
+    def calling_back_once(
+        path: str, callback: Callable[[], None], *_: object
+    ) -> Callable[[], None]:
         loop.call_soon(callback)
         return watch(path, callback)
 

@@ -9,7 +9,7 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError, NotFound
 from metadata.brokers import BrokerDirectory
-from metadata.store import Cancel, MetadataStore
+from metadata.store import Cancel, KnownVersion, MetadataStore
 from metadata.topics import Owner, TopicRepository
 
 
@@ -37,11 +37,12 @@ class TakeoverWatch:
         self._watches: dict[str, Cancel] = {}
         self._former_owners: dict[str, Owner] = {}
 
-    def watch(self, topic: Topic, mine: Owner) -> None:
+    def watch(self, topic: Topic, mine: Owner, written: KnownVersion) -> None:
         """Close the topic as soon as its metadata record names another owner.
 
-        `mine` identifies this broker's ownership. Safety does not depend on this watch, because the
-        new owner fences the log. The watch only sends clients to the new owner sooner.
+        `mine` identifies this broker's ownership, and `written` returns the version of its last
+        write. Safety does not depend on this watch, because the new owner fences the log. The watch
+        only sends clients to the new owner sooner.
         """
         loop = asyncio.get_running_loop()
         reading: list[asyncio.Task[None]] = []
@@ -61,7 +62,7 @@ class TakeoverWatch:
             elif reading:
                 reading[0].add_done_callback(lambda _task: None if topic.closing else changed())
 
-        self._watches[topic.name] = self._topics.watch(topic.name, changed)
+        self._watches[topic.name] = self._topics.watch(topic.name, changed, written)
 
     def hold_back(self, topic: Topic, former: Owner) -> None:
         """Pause the subscriptions that must not be served by two brokers at once.

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Iterator
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 
 import pytest
 from kazoo.client import KazooClient
@@ -17,7 +19,7 @@ from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.open import open_store
-from metadata.store import Guard, SessionState
+from metadata.store import ABSENT, Guard, SessionState
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal, States
@@ -251,6 +253,84 @@ async def test_concurrent_writes_share_requests(store: ZooKeeperStore) -> None:
 
     assert store._client._connection._xid - before < 20
     assert [(await store.get(name)).value.decode() for name in names] == names
+
+
+async def test_the_writes_of_one_turn_are_one_request(store: ZooKeeperStore) -> None:
+    await asyncio.gather(*(store.create(f"/{number}", b"") for number in range(4)))
+
+    await asyncio.gather(*(store.put(f"/{number}", b"new", 0) for number in range(4)))
+
+    stats = [await store._call(store._client.exists_async, f"/{number}") for number in range(4)]
+    assert len({one.mzxid for one in stats}) == 1
+
+
+async def test_the_requests_of_one_turn_wake_kazoo_once(store: ZooKeeperStore) -> None:
+    await asyncio.gather(*(store.create(f"/{number}", b"") for number in range(50)))
+    wakeup, signals = store._client._connection._write_sock, []
+    signal = wakeup._set
+    wakeup._set = lambda: (signals.append(threading.current_thread()), signal())
+
+    await asyncio.gather(*(store.get(f"/{number}") for number in range(50)))
+
+    assert 1 <= signals.count(threading.current_thread()) <= 2  # there may be a heartbeat
+
+
+LEAF = "/topics/tenant/namespace/00/topic"
+
+
+async def _calls(store: ZooKeeperStore, known: int, change: Callable[[], Awaitable[object]]) -> int:
+    """Return the calls of a watcher of LEAF that knows a version, if `change` follows the watch."""
+    calls, witness = [], Signal()
+    cancels = [
+        store.watch(LEAF, lambda: calls.append(1), lambda: known),
+        store.watch(LEAF, witness),
+    ]
+    await witness.fired()
+    await change()
+    for _ in range(2):  # for the event, and for the renewal of the watch
+        await store.children("/")
+    await asyncio.sleep(0)
+    for cancel in cancels:
+        cancel()
+    return len(calls)
+
+
+async def test_a_watcher_is_called_only_for_versions_that_it_does_not_know(
+    store: ZooKeeperStore,
+) -> None:
+    nothing = partial(asyncio.sleep, 0)
+
+    assert await _calls(store, ABSENT, nothing) == 0
+    assert await _calls(store, ABSENT, partial(store.create, LEAF, b"")) == 1
+    assert await _calls(store, ABSENT, nothing) == 1
+    assert await _calls(store, 0, nothing) == 0
+    assert await _calls(store, 0, partial(store.put, LEAF, b"", 0)) == 1
+    assert await _calls(store, 2, partial(store.put, LEAF, b"", 1)) == 1  # when the watch is set
+    assert await _calls(store, 2, partial(store.delete, LEAF)) == 1
+
+
+async def test_a_watcher_is_called_for_a_node_that_is_recreated_at_the_known_version(
+    store: ZooKeeperStore,
+) -> None:
+    await store.create(LEAF, b"old")
+
+    def recreate() -> Awaitable[object]:
+        return asyncio.gather(store.delete(LEAF), store.create(LEAF, b"new"))
+
+    assert await _calls(store, 0, recreate) >= 1
+
+
+async def test_a_watcher_that_knows_the_version_is_called_after_a_reconnect(
+    store: ZooKeeperStore,
+) -> None:
+    await store.create(LEAF, b"")
+    watcher = Signal()
+    store.watch(LEAF, watcher, lambda: 0)
+    await store.get(LEAF)
+
+    store._drop_link()
+
+    await watcher.fired()
 
 
 async def test_a_refused_write_does_not_affect_the_others_of_its_batch(

@@ -339,9 +339,9 @@ async def test_a_generation_is_watched_once_however_many_watch() -> None:
         watched: list[str] = []
         watch = node.session.watch
 
-        def counting(path: str, callback: Any) -> Any:
+        def counting(path: str, *more: Any) -> Any:
             watched.append(path)
-            return watch(path, callback)
+            return watch(path, *more)
 
         node.session.watch = counting  # type: ignore[method-assign]
         for number in range(20):
