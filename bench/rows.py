@@ -232,8 +232,8 @@ ROWS: Final = (
         Kind.FEATURE, (Target("of_mosquitto", minimum=0.5),), runs=1,
     ),
     Row(
-        "takeover", "the owner of 1,000 active topics is killed; default timeouts", Kind.FEATURE,
-        (Target("errors", maximum=0),), runs=1,
+        "takeover", "the owner of 1,000 active topics is killed, beside the last release",
+        Kind.FEATURE, (Target("errors", maximum=0), Target("speedup", minimum=1.5)),
     ),
     Row(
         "resize", "seven resizes to and from 16 partitions, under keyed load of up to 2,000/s",

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import tempfile
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from bench.magnetar_rows import in_loop
 from bench.many_topics import AS_SHIPPED
+from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
 from demo.cluster import ProcessCluster
 from demo.processes import stop
@@ -22,16 +25,39 @@ AT_ONCE: Final = 16
 CHECKPOINTS_S: Final = 12
 """After this time, each topic has a checkpoint, and so two open ledgers to recover."""
 
+_release_goes_first = itertools.cycle((True, False))
+
 
 def takeover(outer: ProcessCluster, quick: bool) -> Figures:
-    """Measure how long one client with default timeouts needs to publish to every topic again."""
-    with tempfile.TemporaryDirectory(dir=outer.directory.parent) as folder:
+    """Measure how long one client with default timeouts needs to publish to every topic again.
+
+    A run measures this tree's servers and the last release's, in alternating order and with this
+    tree's SDK. `speedup` is the ratio of the two times.
+    """
+    count, parent = QUICK_TOPICS if quick else TOPICS, outer.directory.parent
+    with tempfile.TemporaryDirectory(dir=parent) as folder:
+        release = unpack_last_release(Path(folder))
+        if next(_release_goes_first):
+            theirs, ours = _run(parent, release, count), _run(parent, {}, count)
+        else:
+            ours, theirs = _run(parent, {}, count), _run(parent, release, count)
+    return {
+        **ours,
+        **{f"release_{name}": value for name, value in theirs.items()},
+        "speedup": round(theirs["back_s"] / ours["back_s"], 2),
+    }
+
+
+def _run(parent: Path, environment: Mapping[str, str], count: int) -> Figures:
+    with tempfile.TemporaryDirectory(dir=parent) as folder:
         zookeeper = ZooKeeperServer(Path(folder, "zookeeper"), java_options=AS_SHIPPED)
         zookeeper.start()
         try:
             url = f"zk://{zookeeper.address}/takeover"
-            with ProcessCluster(Path(folder), metadata_url=url) as cluster:
-                return in_loop(_measure(cluster, QUICK_TOPICS if quick else TOPICS))
+            with ProcessCluster(Path(folder), metadata_url=url, environment=environment) as cluster:
+                figures = in_loop(_measure(cluster, count))
+                cluster.kill(cluster.broker_names[-1])  # a clean stop would unload every topic
+                return figures
         finally:
             zookeeper.kill()
 
@@ -56,6 +82,6 @@ async def _measure(cluster: ProcessCluster, count: int) -> Figures:
         tickets = [one.send(b"again") for one in producers]
         outcomes = await asyncio.gather(*tickets, return_exceptions=True)
         return {
-            "back_s": round(time.monotonic() - killed_s, 1),
+            "back_s": round(time.monotonic() - killed_s, 2),
             "errors": sum(isinstance(one, BaseException) for one in outcomes),
         }

@@ -41,18 +41,23 @@ def running(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
 @contextmanager
 def running_last_release(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
     """Run the servers and the SDK of the last release, which git provides."""
-    (version, revision), tree, archive = LAST_RELEASE, folder / "tree", folder / "tree.tar"
+    version, variables = LAST_RELEASE[0], unpack_last_release(folder)
+    name = f"Magnetar {version}{WITH_CLIENT[client]}"
+    with _cluster(folder, name, version, variables, client) as system:
+        yield [system]
+
+
+def unpack_last_release(folder: Path) -> dict[str, str]:
+    """Put the last release into `folder`, and return the environment in which a child runs it."""
+    revision, tree, archive = LAST_RELEASE[1], folder / "tree", folder / "tree.tar"
     tree.mkdir()
     run_tool(["git", "-C", str(ROOT), "archive", "-o", str(archive), revision, *_PACKAGES])
     run_tool(["tar", "-x", "-C", str(tree), "-f", str(archive)])
-    variables = {
+    return {
         "PYTHONPATH": os.pathsep.join(map(str, (tree, tree / "client", ROOT))),
         "PYTHONSAFEPATH": "1",  # or the current folder would come first
         "PYTHONDONTWRITEBYTECODE": "",
     }
-    name = f"Magnetar {version}{WITH_CLIENT[client]}"
-    with _cluster(folder, name, version, variables, client) as system:
-        yield [system]
 
 
 @contextmanager
