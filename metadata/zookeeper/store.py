@@ -23,13 +23,14 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, Final
 
 from kazoo import exceptions as kazoo_errors
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import AsyncResult
+from kazoo.protocol.serialization import CheckVersion, Create, Delete, GetData, SetData
 from kazoo.protocol.states import EventType, KazooState, KeeperState, WatchedEvent
 from kazoo.retry import ForceRetryError, KazooRetry
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl
@@ -52,7 +53,7 @@ from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
-from metadata.paths import is_leaf
+from metadata.paths import LEDGERS, is_leaf
 from metadata.shutdown import MAX_SILENCE_S
 from metadata.store import (
     ABSENT,
@@ -66,12 +67,12 @@ from metadata.store import (
     parent_of,
 )
 from metadata.tree import check_version
+from metadata.zookeeper.batches import Call, ReadBatches, WriteBatches
 from metadata.zookeeper.kazoo_batches import KazooBatches
 from metadata.zookeeper.kazoo_links import KazooLinks
-from metadata.zookeeper.kazoo_reads import KazooReads
+from metadata.zookeeper.kazoo_requests import KazooRequests
 from metadata.zookeeper.kazoo_tls import KazooTls
 from metadata.zookeeper.kazoo_window import KazooWindow, Settle
-from metadata.zookeeper.write_batches import Write, WriteBatches
 
 HEARTBEATS_PER_TIMEOUT: Final = 6
 MIN_CALL_TIMEOUT_S: Final = 2.0
@@ -191,8 +192,9 @@ class ZooKeeperStore:
         self._links = KazooLinks(
             client, clock, lambda: self._timeout_s, self._negotiated, ForceRetryError
         )
-        self._writes = WriteBatches(self._window, client.transaction)
-        self._kazoo_reads = KazooReads(client)
+        self._requests = KazooRequests(client)
+        self._writes = WriteBatches(self._window, self._requests)
+        self._gets = ReadBatches(self._window, self._requests)
         self._reading: set[tuple[object, str]] = set()
         self._reads: SharedCalls[tuple[object, str], Any] = SharedCalls()
         self._session_id = 0
@@ -301,11 +303,11 @@ class ZooKeeperStore:
         return self._listeners.add(callback)
 
     async def get(self, path: str) -> Record:
-        value, stat = await self._read(self._kazoo_reads.get, path)
+        value, stat = await self._read(self._get, path)
         return Record(value, stat.version)
 
     async def children(self, path: str) -> list[str]:
-        names = await self._read(self._client.get_children_async, path)
+        names = await self._read(self._list, path)
         return sorted(names)
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
@@ -313,6 +315,12 @@ class ZooKeeperStore:
         check_value(path, value)
         if path == "/":
             raise AlreadyExists("/ already exists")
+        if path.startswith(LEDGERS) and not ephemeral:
+            # Only ledgers: other creations fail too often, which rolls their whole batch back.
+            acl = self._client.default_acl or OPEN_ACL_UNSAFE
+            with contextlib.suppress(NotFound):  # the parent is missing
+                await self._transact([Create(self._full(path), value, acl, 0)], path, len(value))
+                return 0
 
         def begin(full: str) -> Any:
             return self._client.create_async(full, value, ephemeral=ephemeral, makepath=True)
@@ -324,14 +332,8 @@ class ZooKeeperStore:
         check_path(path)
         check_value(path, value)
         check_version(version)
-        full = self._full(path)
-
-        def steps(transaction: Any) -> None:
-            if guard is not None:
-                transaction.check(self._full(guard.path), guard.version)
-            transaction.set_data(full, value, version)
-
-        await self._transact(steps, path, len(value))
+        checks = [] if guard is None else [CheckVersion(self._full(guard.path), guard.version)]
+        await self._transact([*checks, SetData(self._full(path), value, version)], path, len(value))
         return version + 1
 
     async def delete(
@@ -346,12 +348,8 @@ class ZooKeeperStore:
         if guard is None:
             await self._call(lambda full: self._client.delete_async(full, expected), path)
             return
-
-        def steps(transaction: Any) -> None:
-            transaction.set_data(self._full(guard.path), b"", guard.version)
-            transaction.delete(self._full(path), expected)
-
-        await self._transact(steps, path, 0)
+        advance = SetData(self._full(guard.path), b"", guard.version)
+        await self._transact([advance, Delete(self._full(path), expected)], path, 0)
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
         """Set a node's ACL so that only the given users have access.
@@ -438,7 +436,7 @@ class ZooKeeperStore:
 
     # Calls.
 
-    async def _read(self, begin: Callable[[str], Any], path: str) -> Any:
+    async def _read(self, read: Callable[[str], Awaitable[Any]], path: str) -> Any:
         """Run a read request.
 
         If the node is missing, call ZooKeeper's `sync` and read again, because the server may lag
@@ -446,27 +444,39 @@ class ZooKeeperStore:
         """
         check_path(path)
         try:
-            return await self._shared_call(begin, path)
+            return await self._shared_call(read, path)
         except NotFound:
-            await self._shared_call(self._client.sync_async, "/")
-            return await self._shared_call(begin, path)
+            await self._shared_call(self._sync, "/")
+            return await self._shared_call(read, path)
 
-    async def _shared_call(self, begin: Callable[[str], Any], path: str) -> Any:
-        key = begin, path
+    async def _shared_call(self, read: Callable[[str], Awaitable[Any]], path: str) -> Any:
+        key = read, path
         if key in self._reading:
             async with self._timeout():
-                return await self._reads.join_next(key, partial(self._call, begin, path))
+                return await self._reads.join_next(key, partial(read, path))
         self._reading.add(key)  # a lone read is not shared, because that costs a task
         try:
-            return await self._call(begin, path)
+            return await read(path)
         finally:
             self._reading.remove(key)
 
-    async def _transact(self, steps: Callable[[Any], None], path: str, size_bytes: int) -> None:
+    def _list(self, path: str) -> Awaitable[Any]:
+        return self._call(self._client.get_children_async, path)
+
+    def _sync(self, path: str) -> Awaitable[Any]:
+        return self._call(self._client.sync_async, path)
+
+    async def _get(self, path: str) -> Any:
+        timeout_s, full = await self._connected(), self._full(path)
+        response, settle = self._new_response(full)
+        self._gets.submit(Call([GetData(full, None)], len(full), response, settle))
+        return await self._within(response, timeout_s)
+
+    async def _transact(self, steps: list[Any], path: str, size_bytes: int) -> None:
         """Run `steps` atomically. Raises the error of the step that failed."""
         timeout_s = await self._connected()
         response, settle = self._new_response(path)
-        self._writes.submit(Write(steps, size_bytes + 2 * len(self._full(path)), response, settle))
+        self._writes.submit(Call(steps, size_bytes + 2 * len(self._full(path)), response, settle))
         for outcome in await self._within(response, timeout_s):
             if isinstance(outcome, Exception) and not isinstance(outcome, _NOT_THE_CAUSE):
                 raise translate(outcome, path)
@@ -582,7 +592,7 @@ class ZooKeeperStore:
             return self._watches.is_watched(path)
 
         full, client = self._full(path), self._client
-        requests = [self._kazoo_reads.exists] if node else []
+        requests = [self._requests.exists] if node else []
         requests += [client.get_children_async] if children else []
         for request in requests:
             self._window.submit(
@@ -649,6 +659,7 @@ class ZooKeeperStore:
 
     def _fail_unsent(self, make_error: Callable[[], BaseException]) -> None:
         self._writes.fail(make_error())
+        self._gets.fail(make_error())
         self._window.fail(make_error)
 
     async def _send_heartbeats(self) -> None:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from contextlib import AsyncExitStack
+
+from kazoo.protocol.serialization import GetData
 
 from broker.settings import BrokerLimits
 from metadata.cluster import initialize_cluster
@@ -13,6 +16,7 @@ from tests.features.cluster import client_of
 from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster, Options
 
 TOPICS = 40
+OF_ONE_TOPIC = re.compile("/topics/|/by-id/")
 
 
 class _ClusterOnZooKeeper(EmbeddedCluster):
@@ -52,11 +56,14 @@ async def test_the_requests_per_topic(zookeeper, tmp_path, monkeypatch):
         producers = await asyncio.gather(*map(client.create_producer, names))
         await asyncio.gather(*(one.send(b"first") for one in producers))
         await cluster.restart(successor)
-        kazoo, requests = cluster._sessions[successor]._client, Counter()
+        kazoo, requests, reads = cluster._sessions[successor]._client, Counter(), []
         send = kazoo._call
 
         def counting(request, result):
             requests[type(request).__name__] += 1
+            for one in getattr(request, "_operations", [request]):
+                if isinstance(one, GetData) and OF_ONE_TOPIC.search(one.path):
+                    reads.append(one.path)
             return send(request, result)
 
         kazoo._call = counting
@@ -64,4 +71,5 @@ async def test_the_requests_per_topic(zookeeper, tmp_path, monkeypatch):
         await cluster.kill(owner)
         await asyncio.gather(*(one.send(b"again") for one in producers))
 
-        assert 10 <= requests.total() / TOPICS <= 19, requests
+        assert 5 <= len(reads) / TOPICS <= 8.5
+        assert requests.total() / TOPICS <= 15, requests

@@ -8,18 +8,21 @@ import itertools
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
+from typing import Any
 
 import pytest
 from kazoo.client import KazooClient
 
-from magnetar.errors import BadVersion, ConnectionFailed, ConnectionLoss, NotFound
-from magnetar.ids import BookieId
+from magnetar.errors import AlreadyExists, BadVersion, ConnectionFailed, ConnectionLoss, NotFound
+from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from metadata import paths
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.open import open_store
-from metadata.store import ABSENT, Guard, SessionState
+from metadata.store import ABSENT, Guard, Record, SessionState
+from metadata.zookeeper.kazoo_requests import MultiRead
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal, States
@@ -264,13 +267,56 @@ async def test_the_writes_of_one_turn_are_one_request(store: ZooKeeperStore) -> 
     assert len({one.mzxid for one in stats}) == 1
 
 
+async def test_concurrent_reads_of_different_nodes_share_requests(store: ZooKeeperStore) -> None:
+    names = [f"/{number}" for number in range(200)]
+    await asyncio.gather(*(store.create(name, name.encode()) for name in names[::2]))
+    await store.put("/2", b"/2", 0)
+    before = store._client._connection._xid
+
+    found = await asyncio.gather(*map(store.get, names), return_exceptions=True)
+
+    assert store._client._connection._xid - before < 40
+    assert found[::2] == [Record(name.encode(), int(name == "/2")) for name in names[::2]]
+    assert all(isinstance(one, NotFound) for one in found[1::2])
+
+
+async def test_a_server_without_multi_read_gets_single_reads(
+    store: ZooKeeperStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MultiRead, "type", 9_999)
+    await asyncio.gather(store.create("/a", b"a"), store.create("/b", b"b"))
+    states = States(store)
+
+    with pytest.raises(ConnectionLoss):
+        await asyncio.gather(store.get("/a"), store.get("/b"))
+    await states.reach(CONNECTED)  # the server closes the connection after an unknown request
+
+    assert await asyncio.gather(store.get("/a"), store.get("/b")) == [
+        Record(b"a", 0),
+        Record(b"b", 0),
+    ]
+
+
+async def test_ledgers_are_created_in_batches_and_with_their_parents(store: ZooKeeperStore) -> None:
+    names = [paths.ledger(LedgerId(number)) for number in range(100)]
+    await asyncio.gather(*(store.create(name, b"") for name in names[:2]))
+    before = store._client._connection._xid
+
+    await asyncio.gather(*(store.create(name, b"") for name in names[2:]))
+
+    assert store._client._connection._xid - before < 10
+    assert len(await store.children(paths.ledger_bucket(LedgerId(0)))) == 100
+    with pytest.raises(AlreadyExists):
+        await store.create(names[0], b"")
+
+
 async def test_the_requests_of_one_turn_wake_kazoo_once(store: ZooKeeperStore) -> None:
     await asyncio.gather(*(store.create(f"/{number}", b"") for number in range(50)))
     wakeup, signals = store._client._connection._write_sock, []
     signal = wakeup._set
     wakeup._set = lambda: (signals.append(threading.current_thread()), signal())
 
-    await asyncio.gather(*(store.get(f"/{number}") for number in range(50)))
+    await asyncio.gather(*(store.children(f"/{number}") for number in range(50)))
 
     assert 1 <= signals.count(threading.current_thread()) <= 2  # there may be a heartbeat
 
@@ -293,6 +339,33 @@ async def _calls(store: ZooKeeperStore, known: int, change: Callable[[], Awaitab
     for cancel in cancels:
         cancel()
     return len(calls)
+
+
+async def test_a_read_does_not_overtake_an_earlier_watch(store: ZooKeeperStore) -> None:
+    await store.create(LEAF, b"")
+    sent, send = [], store._requests.send
+
+    def recording(request: Any) -> object:
+        sent.append((type(request).__name__, getattr(request, "path", "")))
+        return send(request)
+
+    store._requests.send = recording
+    store._window.pause()
+    earlier = asyncio.create_task(store.get("/"))
+    await _some_turns()
+    store.watch(LEAF, Signal())
+    later = asyncio.create_task(store.get(LEAF))
+    await _some_turns()
+
+    store._window.open()
+    await asyncio.gather(earlier, later)
+
+    assert sent[1:] == [("Exists", store.chroot + LEAF), ("GetData", store.chroot + LEAF)]
+
+
+async def _some_turns() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
 
 
 async def test_a_watcher_is_called_only_for_versions_that_it_does_not_know(
