@@ -100,6 +100,8 @@ class EntryReader:
             record = recent.get(entry_id)
             if record is None:
                 self._gather_stored(ledger, entry_id, room, entries)
+                if request.first_entry_id + len(entries) not in recent:
+                    return  # the index has returned all that fits
             elif record.stage != PENDING:
                 room.take(record.entries(entry_id), entries)
                 self._counters.cache_hits += len(entries) - count

@@ -18,6 +18,7 @@ from magnetar.runtime.disk import AppendFile, Disk, OutOfResources
 _LOG: Final = "log-"
 _RUN: Final = "run-"
 _MERGE_BYTES: Final = 8 << 20
+_LARGE_BYTES: Final = 64 << 10  # from this size on, a read of its own is cheaper than a copy
 
 
 class DamagedRecord(CorruptRecord):
@@ -116,32 +117,45 @@ class LogFiles:
     def read(self, locations: list[Location]) -> Iterator[tuple[RecordHeader, bytes]]:
         """Yield the header and body of the record at each location.
 
-        Adjacent records are fetched with one read. Raises CorruptRecord.
+        Adjacent small records are fetched with one read. Raises CorruptRecord.
         """
         at = 0
         while at < len(locations):
             first = locations[at]
             end, after = first.offset + RECORD_HEADER_BYTES + first.length, at + 1
+            if first.length >= _LARGE_BYTES:
+                header = self._read_at(first.file_id, first.offset, RECORD_HEADER_BYTES)
+                body = self._read_at(first.file_id, end - first.length, first.length)
+                yield _record(first, header, body)
+                at = after
+                continue
             while after < len(locations) and end - first.offset < _MERGE_BYTES:
                 following = locations[after]
                 if following.file_id != first.file_id or following.offset != end:
                     break
+                if following.length >= _LARGE_BYTES:
+                    break
                 end += RECORD_HEADER_BYTES + following.length
                 after += 1
-            file = self._open.get(first.file_id)
-            if file is None:
-                raise DamagedRecord(f"log file {file_name(first.file_id)} is missing")
-            try:
-                data = file.read_at(first.offset, end - first.offset)
-            except OutOfResources as error:
-                raise CorruptRecord(  # not DamagedRecord: the disk is not at fault
-                    f"too few system resources to read the log ({error}); try again"
-                ) from error
-            except StorageError as error:
-                raise DamagedRecord(str(error)) from error
+            data = self._read_at(first.file_id, first.offset, end - first.offset)
             for location in locations[at:after]:
-                yield _record(location, data, location.offset - first.offset)
+                start = location.offset - first.offset + RECORD_HEADER_BYTES
+                header = data[start - RECORD_HEADER_BYTES : start]
+                yield _record(location, header, data[start : start + location.length])
             at = after
+
+    def _read_at(self, file_id: FileId, offset: int, length: int) -> bytes:
+        file = self._open.get(file_id)
+        if file is None:
+            raise DamagedRecord(f"log file {file_name(file_id)} is missing")
+        try:
+            return file.read_at(offset, length)
+        except OutOfResources as error:
+            raise CorruptRecord(  # not DamagedRecord: the disk is not at fault
+                f"too few system resources to read the log ({error}); try again"
+            ) from error
+        except StorageError as error:
+            raise DamagedRecord(str(error)) from error
 
     def is_damaged(self, location: Location) -> bool:
         """Return whether the record is damaged.
@@ -161,11 +175,9 @@ class LogFiles:
         self._open.clear()
 
 
-def _record(location: Location, data: bytes, at: int) -> tuple[RecordHeader, bytes]:
-    start = at + RECORD_HEADER_BYTES
-    body = data[start : start + location.length]
+def _record(location: Location, encoded_header: bytes, body: bytes) -> tuple[RecordHeader, bytes]:
     try:
-        header = parse_record_header(data[at:start])
+        header = parse_record_header(encoded_header)
     except InvalidFrame as error:
         place = f"{file_name(location.file_id)} at offset {location.offset}"
         raise DamagedRecord(f"the record header is damaged in {place}: {error}") from error

@@ -17,6 +17,7 @@ from typing import Final
 import uvloop
 
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.allocator import keep_freed_memory
 from server.garbage_collection import CHECK_INTERVAL_S, GarbageCollector
 
 SWITCH_INTERVAL_S: Final = 0.0002
@@ -136,6 +137,7 @@ def run(part: Part) -> None:
     """Serve until SIGTERM or SIGINT."""
     raise_file_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    keep_freed_memory()
     uvloop.run(_serve(part))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Generic
 
 from magnetar.entry import Attribute, EntryView
@@ -26,6 +27,7 @@ class ReceivedEntry:
         "ledger_id",
         "next_index",
         "partition",
+        "payloads",
         "received_ms",
         "redelivery_count",
         "schema",
@@ -61,6 +63,8 @@ class ReceivedEntry:
         self.ledger_id = ledger_id
         self.entry_id = entry_id
         self.view = view
+        self.payloads: list[bytes] | None = None
+        """The payloads by batch index, once `payload` has copied them all."""
         self.indexes = indexes
         """The batch indexes of the messages for this consumer, ascending."""
         self.next_index = 0
@@ -79,6 +83,14 @@ class ReceivedEntry:
     @property
     def position(self) -> tuple[int, int]:
         return self.ledger_id, self.entry_id
+
+    def payload(self, index: int) -> bytes:
+        """Return a message's payload. If the consumer has the whole entry, copy them all now."""
+        view = self.view
+        if view.picked or not 1 < len(self.indexes) == view.count:
+            return view.payload(index)
+        payloads = self.payloads = view.payloads()
+        return payloads[index]
 
 
 class Message(Generic[Value]):
@@ -100,7 +112,8 @@ class Message(Generic[Value]):
     @property
     def data(self) -> bytes:
         """The payload."""
-        return self.entry.view.payload(self.index)
+        payloads = self.entry.payloads
+        return self.entry.payload(self.index) if payloads is None else payloads[self.index]
 
     @property
     def is_null(self) -> bool:
@@ -263,3 +276,14 @@ def id_of(message: Message | MessageId) -> MessageId:
     `MessageId.earliest`.
     """
     return message.message_id if isinstance(message, Message) else stored_id(message)
+
+
+def messages_of(entry: ReceivedEntry, indexes: Iterable[int]) -> list[Message]:
+    """Return the entry's messages with these batch indexes, without a Python call for each."""
+    create, messages = object.__new__, []
+    for index in indexes:
+        message: Message = create(Message)
+        message.entry = entry
+        message.index = index
+        messages.append(message)
+    return messages

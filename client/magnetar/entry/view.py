@@ -6,6 +6,7 @@ from base64 import b64decode
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate, pairwise
+from struct import Struct
 from typing import Any
 
 from crc32c import crc32c
@@ -35,6 +36,9 @@ from magnetar.errors import InvalidFrame
 
 _TYPECODES = dict(NUMERIC_COLUMNS)
 _PRODUCER_TEXTS = tuple(flag for flag in TEXT_COLUMNS if flag != Flag.PROVENANCE)
+_OPENED_FIRST = Flag.FOREIGN | Flag.DERIVED
+"""The flags of batches whose payload section must pass the checks of `_open_payload`."""
+_WRONG_LENGTHS = "invalid batch: the payload lengths do not add up to the size in the header"
 
 
 class EntryView:
@@ -122,11 +126,18 @@ class EntryView:
 
     def payloads(self) -> list[bytes]:
         """Return the payloads of all messages."""
-        payload = self._payload if self._payload is not None else self._open_payload()
-        if self._offsets is None:
-            size = self._size
-            return [payload[index * size : (index + 1) * size] for index in range(self.count)]
-        return [payload[start:end] for start, end in pairwise(self._offsets)]
+        header = self.header
+        section: Buffer | None = self._payload
+        if section is None:
+            is_plain = header.codec is Codec.NONE and not header.flags & _OPENED_FIRST
+            section = self._stored_payload() if is_plain else self._open_payload()
+        if header.flags & Flag.LENGTHS:
+            layout = Struct("%ds" * header.count % tuple(self.numbers(Flag.LENGTHS)))
+        else:
+            layout = Struct(f"{self._size}s" * header.count)
+        if layout.size != len(section):
+            raise InvalidFrame(_WRONG_LENGTHS)
+        return list(layout.unpack(section))  # one call in C copies them all
 
     def sequence_id(self, index: int) -> int:
         if self.header.flags & Flag.SEQUENCE_IDS:
@@ -305,18 +316,18 @@ class EntryView:
             for block in self._blobs(Flag.HEADERS):
                 parse_headers(block or b"")
 
+    def _stored_payload(self) -> memoryview:
+        return self._buffer[len(self._buffer) - self.header.stored_bytes :]
+
     def _open_payload(self) -> bytes:
         header = self.header
         if header.flags & Flag.FOREIGN:
             columns_of_foreign(self._buffer, header)  # raises the constructor's error
-        stored = self._buffer[len(self._buffer) - header.stored_bytes :]
-        payload = decompress(stored, header.codec, header.uncompressed_bytes)
+        payload = decompress(self._stored_payload(), header.codec, header.uncompressed_bytes)
         if header.flags & Flag.LENGTHS:
             offsets = list(accumulate(self.numbers(Flag.LENGTHS), initial=0))
             if offsets[-1] != len(payload):
-                raise InvalidFrame(
-                    "invalid batch: the payload lengths do not add up to the size in the header"
-                )
+                raise InvalidFrame(_WRONG_LENGTHS)
             self._offsets = offsets
         self._payload = payload
         if header.codec is not Codec.NONE or header.flags & Flag.DERIVED:

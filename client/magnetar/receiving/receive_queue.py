@@ -16,10 +16,11 @@ from dataclasses import dataclass
 
 from magnetar.entry import EntryView, Flag, parse_header, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame
-from magnetar.message import Message, ReceivedEntry
+from magnetar.message import Message, ReceivedEntry, messages_of
 from magnetar.receiving.chunked_messages import ChunkedMessages
 from magnetar.receiving.picked_view import PickedView
 from magnetar.receiving.writer_schemas import decoder_of
+from magnetar.runtime.allocator import keep_freed_memory
 from magnetar.schema import Schema
 from magnetar.wire.frames import Delivered
 
@@ -28,6 +29,7 @@ Position = tuple[int, int]
 FIRST_WINDOW = 1_000
 """The number of messages to prefetch at first, while the typical message size is unknown."""
 WINDOW_BYTES = 8 << 20
+_BUSY_BYTES = 256 << 10
 MAX_WINDOW = 50_000
 SHARED_WINDOW_BYTES = 64 << 10
 """The minimum number of bytes to prefetch per topic when a consumer has several topics."""
@@ -234,6 +236,8 @@ class ReceiveQueue:
         self._entries.append(entry)
         self.count += len(entry.indexes)
         self.queued_bytes += entry.view.header.uncompressed_bytes
+        if self.queued_bytes > _BUSY_BYTES:
+            keep_freed_memory()
 
     def skip_damaged(self, delivered: Delivered) -> None:
         """Count the flow permits that the broker used for a damaged entry as spent.
@@ -285,7 +289,7 @@ class ReceiveQueue:
                 if fitting == at:
                     break
                 stop = fitting
-            found += [Message(entry, index) for index in entry.indexes[at:stop]]
+            found += messages_of(entry, entry.indexes[at:stop])
             entry.next_index = stop
             self.count -= stop - at
             max_messages -= stop - at
@@ -304,7 +308,7 @@ class ReceiveQueue:
             if (left := max_messages - len(found)) <= 0:
                 break
             at = entry.next_index
-            found += [Message(entry, index) for index in entry.indexes[at : at + left]]
+            found += messages_of(entry, entry.indexes[at : at + left])
         return found
 
     def _first(self) -> ReceivedEntry:

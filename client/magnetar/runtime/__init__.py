@@ -11,6 +11,7 @@ simulator can pass deterministic ones.
 - `tls_server`: a port that accepts both TLS and plain connections.
 - `pem`: reads certificates and private keys.
 - `disk`: the `Disk` interface.
+- `allocator`: keeps freed memory for the next large frames.
 - `file_disk`: a `Disk` backed by a real folder.
 - `file_sync`: makes files and folders durable.
 - `small_files`: reads the files that hold settings, keys and credentials.

@@ -1,0 +1,19 @@
+"""Tunes the C library's memory allocator for a process that handles large frames."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Final
+
+_BLOCK_BYTES: Final = 8 << 20
+
+
+@cache
+def keep_freed_memory() -> None:
+    """Let glibc keep up to 16 MiB of freed memory, instead of returning it to the kernel at once.
+
+    Otherwise most frames land in new pages, at the cost of a page fault per 4 KiB. glibc keeps
+    twice the size of the largest block that was freed; see M_MMAP_THRESHOLD in mallopt(3). This
+    has no effect on other allocators, or if the user has set glibc's thresholds.
+    """
+    bytes(_BLOCK_BYTES)
