@@ -69,6 +69,8 @@ LIBRARY: Final = (
     Scenario("16+20", metadata.restart_during_elections),
     Scenario("load", operations.restarts_under_load),
     Scenario("upgrade", operations.rolling_upgrade, Feature.HOOKS, Layout(release=RELEASE)),
+    # Its layout differs, so that it gets a cluster that `upgrade` has not changed.
+    Scenario("mixed", operations.mixed_releases, Feature.HOOKS, Layout(1, release=RELEASE)),
 )
 DROPS: Final = (
     Scenario("drop", clients.drop_one_message),

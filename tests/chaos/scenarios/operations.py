@@ -17,6 +17,8 @@ from tests.chaos.cluster import Node, Role
 from tests.chaos.faults.clock import WRONG_CLOCK, restart_with_own_clock, set_clock
 from tests.chaos.faults.signals import killed, restart
 from tests.chaos.probes import page, until_ready
+from tests.chaos.scenarios.crashes import kill_bookies, kill_owner
+from tests.chaos.scenarios.disks import power_loss
 from tests.chaos.site import Site
 from tests.chaos.waiting import require, until
 from tests.chaos.workload.flood import Flood, flooding
@@ -133,6 +135,19 @@ async def rolling_upgrade(site: Site) -> None:
     site.cluster.tree = ROOT
     sdks = {event.text for event in site.workload.history.events() if event.kind is Kind.STARTED}
     require(len(sdks) == 2, f"the clients were to run two releases, not {sdks}")
+
+
+async def mixed_releases(site: Site) -> None:
+    """Half of the bookies and brokers run the previous release, and servers die or lose power."""
+    for node in (*site.brokers[::2], *site.bookies[::2]):
+        if node.tree != ROOT:
+            node.tree = ROOT
+            await restart(site, node)
+            await site.workload.progress()
+    for nodes in (site.brokers, site.bookies):
+        versions = {await _version(node) for node in nodes}
+        require(len(versions) == 2, f"the servers were to run two releases, not {versions}")
+    await site.random.choice((kill_owner, kill_owner, kill_bookies, power_loss))(site)
 
 
 async def _version(node: Node) -> str:

@@ -65,7 +65,7 @@ class LocalNode:
     def _command(self) -> list[str]:
         if self.role is Role.ZOOKEEPER:
             return ["java", *self.arguments]
-        if self.role is Role.BROKER or self.tree != ROOT:
+        if self.role is Role.BROKER:
             return [sys.executable, "-m", "magnetar", *self.arguments]
         settings = [f"--set={key}={value}" for key, value in BOOKIE_SETTINGS.items()]
         return [sys.executable, sync_hook.__file__, str(self.folder), *self.arguments, *settings]
