@@ -131,7 +131,8 @@ class Substream:
 
         The task gets a payload for which the handler returns False, and any error that it raises.
         """
-        self._handler = partial(copy_context().run, handler)
+        run: Callable[..., bool] = copy_context().run
+        self._handler = partial(run, handler)
 
     def _count_as_read(self, payload: bytes) -> None:
         self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
