@@ -285,7 +285,12 @@ class LedgerChain:
             self._flush_soon()
         if not self._in_flight:
             self._wake.set()
-        self._complete(places)
+        try:
+            self._complete(places)
+        except Exception as error:
+            # Otherwise the rest of this group would get the positions of the next one.
+            self.fence(LedgerFenced(f"internal error in {self._name}: {error!r}"))
+            raise
 
     def _complete(self, results: Iterable[Position | LedgerError]) -> None:
         """Call the callbacks of the oldest pending entries."""

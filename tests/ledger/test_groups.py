@@ -175,3 +175,42 @@ async def test_an_older_bookie_gets_single_entries(monkeypatch, is_older) -> Non
 def test_a_malformed_group_is_refused(body) -> None:
     with pytest.raises(InvalidFrame, match="invalid group"):
         group_count(body)
+
+
+async def test_a_callback_that_raises_fences_the_log_and_fails_the_rest_of_its_group(made) -> None:
+    log, _ = await made.open_log()
+    await append(log, b"first")
+    loop, results, raised = asyncio.get_running_loop(), Results(), []
+    before = loop.get_exception_handler()
+    loop.set_exception_handler(lambda _loop, context: raised.append(context["exception"]))
+
+    log.append(b"raises", lambda _result: 1 / 0)
+    log.append(b"same group", results)
+    await until(lambda: raised)
+    loop.set_exception_handler(before)
+    log.append(b"next group", results)
+    await results.wait(1)
+
+    assert isinstance(results.all[0], LedgerFenced), "it got the position of another entry"
+    await results.wait(2)
+    assert len(results.errors) == 2
+    assert [type(one) for one in raised] == [ZeroDivisionError]
+
+
+@pytest.mark.parametrize("turns", range(0, 24, 3))
+async def test_a_close_during_rollovers_stores_each_entry_once_and_in_order(made, turns) -> None:
+    log, _ = await made.open_log(policy=LogPolicy(Quorums(3, 3, 2), max_ledger_entries=4))
+    await append(log, b"first")
+    results = Results()
+    for one in BODIES:
+        log.append(one, results)
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+    await log.close()
+
+    assert len(results.all) == 10
+    assert not results.errors
+    assert results.all == sorted(set(results.all))
+    successor, _ = await made.open_log("b2")
+    assert await read_all(successor) == [b"first", *BODIES]
