@@ -81,7 +81,7 @@ class Index(Protocol):
         """Return the locations of consecutive entries, starting at the entry id `first`.
 
         The result is limited by `max_entries` and `max_bytes`, but the first entry is returned even
-        if it is larger than `max_bytes`. An entry of a group counts with the size of the group.
+        if it is larger than `max_bytes`. A group's size counts once for all its entries.
         """
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:

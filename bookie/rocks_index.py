@@ -170,10 +170,13 @@ class RocksIndex:
         found: list[Location] = []
         size = 0
         for entry_id, location in self._entries(ledger_id, first):
-            if entry_id != first + len(found) or (found and size + location.length > max_bytes):
+            if entry_id != first + len(found):
                 break
+            if not found or location != found[-1]:
+                size += location.length
+                if found and size > max_bytes:
+                    break
             found.append(location)
-            size += location.length
             if len(found) == max_entries:
                 break
         return found

@@ -170,3 +170,29 @@ async def test_acknowledged_entries_survive_crashes_and_compactions(seed) -> Non
         await it.indexed()
         sizes = [one.length + RECORD_HEADER_BYTES for one in records(it)]
         assert it.storage.files.usage.total_bytes >= sum(sizes) > 0
+
+
+async def test_a_group_counts_once_against_the_max_bytes_of_a_read() -> None:
+    async with harness() as it:
+        await add_groups(it, 10, 10, 10)
+        it.storage.indexer.evict(0)
+
+        reply = await it.read(0, 30, max_bytes=sum(one.length for one in records(it)))
+
+        assert len(reply.entries) == 30
+
+
+async def test_a_group_that_finds_the_disk_full_is_absent_and_can_be_sent_again() -> None:
+    async with harness() as it:
+        await add_groups(it, 3)
+        it.disk.ballast_bytes = it.disk.capacity_bytes
+        assert await it.add(group(3, 5)) is Status.READ_ONLY
+        assert [(await it.read(entry)).status for entry in (3, 7)] == [Status.NO_ENTRY] * 2
+        assert it.storage.pending.size_bytes == 0
+
+        it.disk.ballast_bytes = 0
+        it.storage.space.check()
+
+        assert await it.add(group(3, 5)) is Status.OK
+        await it.crash()
+        assert await all_bodies(it, 9) == [*map(body, range(8))]

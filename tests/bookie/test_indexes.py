@@ -279,3 +279,12 @@ def test_an_index_returns_nothing_while_it_lacks_what_the_log_has(tmp_path: Path
     index.write(repeated)
     assert index.last_entry(LedgerId(5)) == 2
     index.close()
+
+
+def test_the_size_of_a_group_counts_once(index: Index) -> None:
+    places = [place(number // 3) for number in range(9)]
+    index.write(IndexBatch(locations=[add(7, *numbered) for numbered in enumerate(places)]))
+
+    assert index.locate(LedgerId(7), EntryId(0), 10, 20) == places[:6]
+    assert index.locate(LedgerId(7), EntryId(1), 10, 5) == places[1:3]
+    assert index.locate(LedgerId(7), EntryId(0), 4, 20) == places[:4]

@@ -67,10 +67,13 @@ class MemoryIndex:
         size = 0
         while len(found) < max_entries:
             location = entries.get(EntryId(first + len(found)))
-            if location is None or (found and size + location.length > max_bytes):
+            if location is None:
                 break
+            if not found or location != found[-1]:
+                size += location.length
+                if found and size > max_bytes:
+                    break
             found.append(location)
-            size += location.length
         return found
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:
@@ -99,7 +102,7 @@ class MemoryIndex:
 
     def _apply(self, batch: IndexBatch) -> None:
         for ledger_id, entry_id, location in batch.locations:
-            self._entries.setdefault(ledger_id, {})[entry_id] = location
+            self._entries.setdefault(ledger_id, {})[EntryId(entry_id)] = location
         self._states.update(batch.states)
         for ledger_id in batch.forgotten:
             self._entries.pop(ledger_id, None)
