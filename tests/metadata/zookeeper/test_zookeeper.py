@@ -21,7 +21,7 @@ from metadata import paths
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.open import open_store
-from metadata.store import ABSENT, Guard, Record, SessionState
+from metadata.store import ABSENT, MAX_VALUE_BYTES, Guard, Record, SessionState
 from metadata.zookeeper.kazoo_requests import MultiRead
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
@@ -245,6 +245,23 @@ async def test_many_large_responses_arrive_whole_and_in_order(store: ZooKeeperSt
     found = await asyncio.gather(*(store.get(f"/{len(one)}") for one in values))
 
     assert [one.value for one in found] == values
+
+
+async def test_calls_that_exceed_the_max_packet_together_keep_the_connection(
+    store: ZooKeeperStore,
+) -> None:
+    sizes = [60_000] * 20 + [MAX_VALUE_BYTES] * 2 + [1]
+    values = {paths.ledger(LedgerId(number)): bytes(size) for number, size in enumerate(sizes)}
+    await store.create(paths.ledger(LedgerId(len(sizes))), b"")
+    states: list[SessionState] = []
+    store.on_session(states.append)
+
+    await asyncio.gather(*(store.create(name, value) for name, value in values.items()))
+    await asyncio.gather(*(store.put(name, value, 0) for name, value in values.items()))
+    found = await asyncio.gather(*map(store.get, values))
+
+    assert [(len(one.value), one.version) for one in found] == [(size, 1) for size in sizes]
+    assert not states
 
 
 async def test_concurrent_writes_share_requests(store: ZooKeeperStore) -> None:
