@@ -99,8 +99,8 @@ class EntryReader:
             entry_id = EntryId(request.first_entry_id + count)
             record = recent.get(entry_id)
             if record is None:
-                had_groups = self._gather_stored(ledger, entry_id, room, entries)
-                if not had_groups and request.first_entry_id + len(entries) not in recent:
+                self._gather_stored(ledger, entry_id, room, entries)
+                if request.first_entry_id + len(entries) not in recent:
                     return  # the index has returned all that fits
             elif record.stage != PENDING:
                 room.take(record.entries(entry_id), entries)
@@ -110,12 +110,11 @@ class EntryReader:
 
     def _gather_stored(
         self, ledger: Ledger, first: EntryId, room: _Room, entries: list[StoredEntry]
-    ) -> bool:
-        """Return whether there were groups, for which the index returns less than fits."""
+    ) -> None:
         locations = self._index.locate(ledger.ledger_id, first, room.entries, room.size_bytes)
         if entries and locations and locations[0].length > room.size_bytes:
             room.size_bytes = 0
-            return False
+            return
         first_ids: dict[Location, int] = {}
         for entry_id, location in enumerate(locations, first):
             first_ids.setdefault(location, entry_id)
@@ -127,8 +126,7 @@ class EntryReader:
             if (wanted := EntryId(start + len(entries))) in header.entry_ids:
                 room.take(LogRecord.copy_of(header, body).entries(wanted), entries)
             if not room.is_left:
-                break
-        return len(entries) > first - start + len(first_ids)
+                return
 
     def _negative(self, ledger: Ledger) -> Status:
         if self._table.in_limbo(ledger):
