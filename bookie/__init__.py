@@ -14,6 +14,7 @@ Adds and reads:
 - ``storage``: the rules for adds, reads and fences
 - ``ledger_table``: the ledgers in memory
 - ``log``: appends records, and syncs many of them at once (group commit)
+- ``log_record``: a record in memory, and its stages
 - ``pending``: the records that are not durable yet
 - ``states``: records that a ledger is fenced or deleted, or that data was lost
 - ``space``: refuses adds when the disk is nearly full

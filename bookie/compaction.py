@@ -26,8 +26,9 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from bookie.index import IndexBatch
-from bookie.log import LogRecord, files_record, place_records
+from bookie.log import files_record, place_records
 from bookie.log_files import file_name, is_run
+from bookie.log_record import LogRecord
 from bookie.pace import MAX_TOTAL_PAUSE_S, Pace
 from bookie.record import (
     COMMIT_HEADER_BYTES,

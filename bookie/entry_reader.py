@@ -10,8 +10,8 @@ from bookie.counters import StorageCounters
 from bookie.index import Index
 from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
-from bookie.log import PENDING, LogRecord
 from bookie.log_files import DamagedRecord, LogFiles
+from bookie.log_record import PENDING, LogRecord
 from bookie.record import Location
 from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry
 from magnetar.errors import CorruptRecord

@@ -13,8 +13,8 @@ from bookie.index import Index, IndexBatch
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.ledger_table import LedgerTable
 from bookie.limits import BookieLimits
-from bookie.log import INDEXED, LogRecord
 from bookie.log_files import LogFiles
+from bookie.log_record import INDEXED, LogRecord
 from bookie.record import RECORD_HEADER_BYTES, FileId, Location, LogPosition, RecordKind
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId

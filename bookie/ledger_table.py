@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from bookie.index import Index
 from bookie.ledger_state import LedgerState, NodeState
-from bookie.log import LogRecord
 from bookie.log_files import LogFiles
+from bookie.log_record import LogRecord
 from magnetar.errors import CorruptRecord
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 
 from bookie.ledger_state import NodeState
-from bookie.log import LogRecord
 from bookie.log_files import file_name
+from bookie.log_record import LogRecord
 from bookie.record import LOG_START, LogPosition, RecordKind
 from bookie.replay import ReplayOutcome
 

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from bookie.counters import StorageCounters
 from bookie.indexer import Indexer
 from bookie.ledger_table import LedgerTable
-from bookie.log import DROPPED, LOGGED, PENDING, Log, LogRecord
+from bookie.log import Log
+from bookie.log_record import DROPPED, LOGGED, PENDING, LogRecord
 from bookie.record import LogPosition, RecordKind
 from bookie.space import SpaceGuard
 from ledger.entry_group import table_bytes

@@ -23,8 +23,8 @@ from typing import Final
 
 from bookie.index import Index, IndexBatch
 from bookie.ledger_state import LedgerState, NodeState
-from bookie.log import LogRecord
 from bookie.log_files import LogFiles, file_name, is_run
+from bookie.log_record import LogRecord
 from bookie.record import (
     LOG_START,
     RECORD_HEADER_BYTES,

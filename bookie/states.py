@@ -10,7 +10,7 @@ from bookie.counters import StorageCounters
 from bookie.index import Index, IndexBatch
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.ledger_table import Ledger, LedgerTable
-from bookie.log import LogRecord
+from bookie.log_record import LogRecord
 from bookie.pending import PendingRecords
 from bookie.record import RecordKind
 from bookie.yielding import with_yields

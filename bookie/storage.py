@@ -33,8 +33,9 @@ from bookie.indexer import Indexer
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
-from bookie.log import PENDING, Log, LogRecord, files_record
+from bookie.log import Log, files_record
 from bookie.log_files import LogFiles, file_name
+from bookie.log_record import PENDING, LogRecord
 from bookie.loss import handle_loss
 from bookie.pending import PendingRecords
 from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind

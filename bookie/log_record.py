@@ -1,0 +1,131 @@
+"""A record of the bookie's log in memory, and its stages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+
+from bookie.record import (
+    FileId,
+    RecordHeader,
+    RecordKind,
+)
+from ledger.entry_group import entry_offsets
+from ledger.wire import Status, StoredEntry, entry_digest
+from magnetar.errors import CorruptRecord
+from magnetar.ids import EntryId, LedgerId
+
+_NO_LEDGER = LedgerId(0)
+
+
+class LogRecord:
+    """A record that is written to the log. Its commit sets `file_id` and `offset`."""
+
+    __slots__ = (
+        "body",
+        "count",
+        "digest",
+        "entry_id",
+        "file_id",
+        "is_message",
+        "kind",
+        "last_add_confirmed",
+        "ledger_id",
+        "offset",
+        "on_done",
+        "stage",
+        "waiters",
+    )
+    file_id: FileId
+    offset: int
+
+    def __init__(
+        self,
+        kind: int,
+        ledger_id: LedgerId,
+        entry_id: EntryId,
+        last_add_confirmed: EntryId,
+        digest: int,
+        body: bytes,
+        count: int = 1,
+    ) -> None:
+        self.kind = kind
+        self.ledger_id = ledger_id
+        self.entry_id = entry_id
+        self.last_add_confirmed = last_add_confirmed
+        self.digest = digest
+        self.body = body
+        self.count = count
+        """The number of entries. With several, the body is a group."""
+        self.stage = PENDING
+        self.is_message = False
+        """Whether the record holds producers' messages.
+
+        On a full disk, message records are dropped first. Other bookies may store the messages, or
+        the broker can send them again later.
+        """
+        self.on_done: Callable[[Status], None] | None = None
+        """The callback for the outcome.
+
+        It receives OK if the record is durable, READ_ONLY if it is certainly not stored, and
+        UNKNOWN if the log failed.
+        """
+        self.waiters: list[Callable[[Status], None]] | None = None
+        """Further callbacks that wait for the same record."""
+
+    @classmethod
+    def copy_of(cls, header: RecordHeader, body: bytes) -> LogRecord:
+        """Create a record with the content of one that was read from a file."""
+        ids = header.ledger_id, header.entry_id, header.last_add_confirmed
+        return cls(header.kind, *ids, header.digest, body, header.more_entries + 1)
+
+    @property
+    def entry_ids(self) -> range:
+        """The ids of the entries in an ADD record."""
+        return range(self.entry_id, self.entry_id + self.count)
+
+    def entries(self, first: EntryId) -> Iterator[StoredEntry]:
+        """Yield the entries of an ADD record from this id on.
+
+        A group's entries get new digests, so it is verified first. Raises CorruptRecord.
+        """
+        ledger_id, confirmed, body = self.ledger_id, self.last_add_confirmed, self.body
+        if first not in self.entry_ids:
+            raise CorruptRecord(f"the index points to the wrong record for entry {first}")
+        if self.count == 1:
+            yield StoredEntry(self.entry_id, confirmed, body, self.digest)
+            return
+        if self.digest != entry_digest(ledger_id, self.entry_id, confirmed, body, self.count):
+            raise CorruptRecord(f"the group of entry {first} is damaged in memory")
+        offsets = entry_offsets(body, self.count)[first - self.entry_id :]
+        for number, (start, end) in enumerate(pairwise(offsets), first):
+            entry_id, entry = EntryId(number), body[start:end]
+            digest = entry_digest(ledger_id, entry_id, confirmed, entry)
+            yield StoredEntry(entry_id, confirmed, entry, digest)
+
+    def settle(self, status: Status) -> None:
+        """Call each waiting callback once with the outcome."""
+        on_done, waiters = self.on_done, self.waiters
+        self.on_done = self.waiters = None
+        if on_done is not None:
+            on_done(status)
+        if waiters is not None:
+            for waiter in waiters:
+                waiter(status)
+
+    def wait(self, waiter: Callable[[Status], None]) -> None:
+        """Add a callback while the record is PENDING."""
+        if self.waiters is None:
+            self.waiters = []
+        self.waiters.append(waiter)
+
+    @classmethod
+    def control(cls, kind: RecordKind, body: bytes, ledger_id: LedgerId = _NO_LEDGER) -> LogRecord:
+        """Create a control record, which is any record other than an entry."""
+        no_entry = EntryId(-1)
+        digest = entry_digest(ledger_id, no_entry, no_entry, body)
+        return cls(kind, ledger_id, no_entry, no_entry, digest, body)
+
+
+PENDING, LOGGED, INDEXED, DROPPED = range(4)
+"""The stages of a record: accepted, durable, durable and indexed, and permanently not stored."""
