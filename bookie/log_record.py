@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 
-from bookie.record import (
-    FileId,
-    RecordHeader,
-    RecordKind,
-)
+from bookie.record import FileId, RecordHeader, RecordKind
 from ledger.entry_group import entry_offsets
 from ledger.wire import Status, StoredEntry, entry_digest
 from magnetar.errors import CorruptRecord

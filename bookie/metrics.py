@@ -43,7 +43,8 @@ BOOKIE_METRICS: Final = MetricTable(
             "commit_seconds_total": "Time spent on writes to the log, including fsync."
             " Divide by the number of commits for the average.",
             "fsync_seconds": "Histogram of the time of one write to the log with its fsync.",
-            "add_seconds": "Histogram of the time from receiving an entry until it is durable.",
+            "add_seconds": "Histogram of the time from receiving an entry until it is durable."
+            " Entries that a broker sends as one group count once.",
             "written_bytes_total": "Bytes written to the log.",
             "pending_bytes": "Bytes received that are not on disk yet.",
             "unindexed_bytes": "Bytes on disk that are not in the index yet.",
