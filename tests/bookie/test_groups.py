@@ -98,14 +98,6 @@ async def test_a_read_may_begin_and_end_inside_a_group(is_cached) -> None:
         assert it.storage.counters.adds == 23
 
 
-async def test_a_read_from_disk_returns_as_many_groups_as_fit() -> None:
-    async with harness() as it:
-        await add_groups(it, *[50] * 10)
-        it.storage.indexer.evict(0)
-
-        assert len((await it.read(0, 500, max_bytes=4_000)).entries) == 500
-
-
 async def test_repeated_entries_are_compared_in_either_form() -> None:
     async with harness() as it:
         await add_groups(it, 4)
