@@ -28,6 +28,7 @@ class _Sample(NamedTuple):
     time_s: float
     messages: int
     server_cpu_s: float
+    broker_cpu_s: float
     client_cpu_s: float
     written_bytes: int
 
@@ -53,6 +54,7 @@ def measure(system: System, workload: Workload, folder: Path, seconds: float) ->
                 time.monotonic(),
                 counters[counter],
                 _cpu_s(system.pids),
+                _cpu_s(system.broker_pids),
                 _cpu_s([one.pid for one in clients if one.alive]),
                 _written_bytes(system.pids),
             )
@@ -87,7 +89,9 @@ def _rates(first: _Sample, last: _Sample) -> Figures:
     used = _Sample(*(after - before for before, after in zip(first, last, strict=True)))
     if not used.messages:
         raise ProcessFailed("no message was confirmed or consumed during the measurement")
+    broker = {"broker_cpu_us": round(used.broker_cpu_s / used.messages * 1e6, 1)}
     return {
+        **(broker if used.broker_cpu_s else {}),
         "messages_per_s": round(used.messages / used.time_s),
         "server_cpu_us": round(used.server_cpu_s / used.messages * 1e6, 1),
         "client_cpu_us": round(used.client_cpu_s / used.messages * 1e6, 1),

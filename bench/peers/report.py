@@ -24,6 +24,7 @@ FIGURES: Final = {
     "p50_ms": "Publish latency, p50, in ms",
     "p99_ms": "Publish latency, p99, in ms",
     "server_cpu_us": "CPU time of the servers per message, in µs",
+    "broker_cpu_us": "Of that, the CPU time of Magnetar's broker, in µs",
     "client_cpu_us": "CPU time of the clients per message, in µs",
     "written_bytes": "Bytes written to files per message",
     "server_memory_mb": "Resident memory of the servers, in MB",

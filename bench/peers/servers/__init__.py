@@ -37,6 +37,8 @@ class System:
     has_partitions: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
     """The additional environment variables of the client processes."""
+    broker_pids: Sequence[int] = ()
+    """Those of `pids` that are Magnetar's brokers."""
 
 
 def start_server(

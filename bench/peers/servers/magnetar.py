@@ -83,7 +83,10 @@ def _cluster(
         topic = partial(_topic, client)
         urls = {"pulsar": cluster.pulsar_url, "kafka": cluster.kafka_servers}
         url = cluster.amqp_url() if kind == "rabbitmq" else urls.get(kind, cluster.service_url)
-        yield System(name, version, kind, url, pids, topic, environment=variables)
+        brokers = [cluster.children[one].pid for one in cluster.broker_names]
+        yield System(
+            name, version, kind, url, pids, topic, environment=variables, broker_pids=brokers
+        )
 
 
 @contextmanager
