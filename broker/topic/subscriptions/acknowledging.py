@@ -90,6 +90,8 @@ class Acknowledging:
         self._dirty = False
         self._waiting: list[OnDone] = []
         self._writing_since_s: float | None = None
+        self._count_writes = 0
+        """The number of records of failures and suspects that are being written."""
         self._flush_scheduled = False
         self._closed = False
         self._ended_by: MagnetarError | None = None
@@ -298,7 +300,7 @@ class Acknowledging:
         `invalid`.
         """
         complete = on_done if invalid is None else (lambda error: on_done(error or invalid))
-        writing = self._writing_since_s is not None
+        writing = self._writing_since_s is not None or self._count_writes
         if not self._host.durable or not (self._unwritten or writing):
             self._dirty = self._dirty and self._host.durable
             self._delta = OrdinalBitmap()
@@ -323,10 +325,12 @@ class Acknowledging:
         host = self._host
         if self._writing_since_s is not None or self._closed:
             return
-        for failed in records_of(host.name, host.counts.take_changes()):
-            host.write_state(failed, lambda _error: None)
-        for suspected in host.counts.suspects.take_changes(host.name):
-            host.write_state(suspected, lambda _error: None)
+        for counts in (
+            *records_of(host.name, host.counts.take_changes()),
+            *host.counts.suspects.take_changes(host.name),
+        ):
+            self._count_writes += 1
+            host.write_state(counts, self._counts_written)
         if not self._dirty and not self._waiting:
             return
         floor, waiting = host.cursor.floor, self._waiting
@@ -352,6 +356,9 @@ class Acknowledging:
 
         host.write_state(record, written)
 
+    def _counts_written(self, _error: MagnetarError | None) -> None:
+        self._count_writes -= 1
+
     async def flushed(self) -> None:
         """Wait until all acknowledgements and redelivery counts so far are durable.
 
@@ -362,7 +369,10 @@ class Acknowledging:
         if self._ended_by is not None:
             raise self._ended_by
         if self._closed or not (
-            self._unwritten or self._writing_since_s is not None or self._waiting
+            self._unwritten
+            or self._writing_since_s is not None
+            or self._waiting
+            or self._count_writes
         ):
             return
         await done(self._settle_with)
