@@ -37,6 +37,7 @@ from ledger.fresh_id import ReservedId
 from ledger.invariant import invariant
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionLoss,
@@ -347,7 +348,7 @@ class LedgerChain:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._snapshot = _Snapshot(records, done, len(self._pending))
         self._kick()
-        await asyncio.shield(done)
+        await shield(done)
 
     async def close(self) -> None:
         """Store the pending entries, close the open ledger, and reject further appends."""
@@ -362,7 +363,7 @@ class LedgerChain:
         """Wait until the chain's background task has no work left."""
         self._kick()
         while self._task is not None:
-            await asyncio.shield(self._task)
+            await shield(self._task)
         if self.state is ChainState.FENCED:
             self._check()
 

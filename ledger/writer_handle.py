@@ -33,6 +33,7 @@ from ledger.writer import (
     WriteMetadata,
     WriterState,
 )
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import AlreadyClosed, EntryUnknown, LedgerError, LedgerNotFound, SessionExpired
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -210,7 +211,7 @@ class LedgerWriterHandle:
         if self._core.state is not WriterState.CLOSED:
             self._close_wanted = True
             self._kick()
-            await asyncio.shield(self._end)
+            await shield(self._end)
         return self.last_add_confirmed
 
     def abandon(self, reason: str) -> None:

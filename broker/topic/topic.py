@@ -71,7 +71,7 @@ from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
-from magnetar.concurrency.shielded import shielded
+from magnetar.concurrency.shielded import shield, shielded
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
@@ -514,7 +514,7 @@ class Topic:
             if durable:
                 found.created = asyncio.ensure_future(self._write(*records))
         if found.created is not None:
-            await asyncio.shield(found.created)  # concurrent callers wait for the same write
+            await shield(found.created)  # concurrent callers wait for the same write
         return found
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionLoss,
@@ -262,9 +263,9 @@ class EmbeddedStore:
             if self._collecting is None:
                 self._collecting = asyncio.get_running_loop().create_future()
             self._start_writer(self._backend)
-            await asyncio.shield(self._collecting)
+            await shield(self._collecting)
         elif self._writing is not None:
-            await asyncio.shield(self._writing)
+            await shield(self._writing)
         if self._failure is not None:
             raise DiskFailure("the metadata could not be written") from self._failure
         self._check_writable()

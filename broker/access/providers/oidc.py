@@ -15,6 +15,7 @@ import jwt
 from broker.settings import AuthenticationLimits, OidcSettings
 from magnetar.authentication import AuthenticationToken
 from magnetar.concurrency.real_threads import in_thread
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.clock import Clock
@@ -99,7 +100,7 @@ class OidcProvider:
                 self._began_s = self._clock.monotonic_s()
                 self._download = in_thread(self._fetch, "jwks")
         assert self._download is not None
-        await asyncio.shield(self._download)
+        await shield(self._download)
 
     def _credentials(self) -> tuple[str, ssl.SSLContext | None]:
         """Return the `Authorization` header and the TLS context for downloading the issuer's keys.

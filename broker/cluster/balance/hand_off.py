@@ -21,6 +21,7 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BalanceLimits
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.runtime.clock import Clock
@@ -63,7 +64,7 @@ class HandOffs:
                 self._move(topic, target), name=f"hand-off of {topic.name}"
             )
             task.add_done_callback(lambda _: self._ended(topic))
-        await asyncio.shield(self.tasks[topic])
+        await shield(self.tasks[topic])
 
     def _ended(self, topic: Topic) -> None:
         task = self.tasks.pop(topic)

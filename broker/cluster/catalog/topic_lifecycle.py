@@ -6,7 +6,6 @@ owner.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from broker.api.requests import MessagePosition
@@ -15,6 +14,7 @@ from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.topic.retention.holds import PEER, Hold
 from broker.topic.topic import Topic
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
     InvalidArgument,
     LedgerError,
@@ -107,7 +107,7 @@ class TopicLifecycle:
         if task is None:
             topic.refuse_if_closing()
         else:
-            await asyncio.shield(task)
+            await shield(task)
 
     async def _delete(self, topic: Topic, error: type[TopicNotFound], keeps_limits: bool) -> None:
         mine = topic.log.managed.owner

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from broker.cluster.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.soft_limit import SoftLimit
 from magnetar.errors import (
     ConnectionFailed,
@@ -90,7 +91,7 @@ class TopicRegistry:
             return topic
         task = self.start_loading(name, decision)
         try:
-            return await asyncio.shield(task)
+            return await shield(task)
         except asyncio.CancelledError:
             waiter = asyncio.current_task()
             if task.cancelled() and (waiter is None or not waiter.cancelling()):
@@ -178,7 +179,7 @@ class TopicRegistry:
         task = asyncio.get_running_loop().create_task(topic.close())
         self._closing[topic.name] = task
         try:
-            await asyncio.shield(task)
+            await shield(task)
         finally:
             if task.done():
                 self._closing.pop(topic.name, None)

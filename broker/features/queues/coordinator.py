@@ -32,6 +32,7 @@ from broker.features.queues.routing.values import (
     QueueState,
 )
 from magnetar.abridge import quoted
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     InvalidArgument,
@@ -128,7 +129,7 @@ class TopologyCoordinator:
         arguments = encode_table({"x-dead-letter-exchange": wanted.name})
         finishing = self._create(Queue(DELAYED_PREFIX + wanted.name, arguments=arguments))
         self.leases.change(Change(wanted))
-        if error := await asyncio.shield(finishing):
+        if error := await shield(finishing):
             raise error
 
     def _delete_exchange(self, name: str, *, if_unused: bool = False) -> None:
@@ -178,7 +179,7 @@ class TopologyCoordinator:
             found.check_same(wanted)
             return
         self._check_room()
-        if error := await asyncio.shield(self._create(wanted)):
+        if error := await shield(self._create(wanted)):
             raise error
 
     def _create(self, wanted: Queue) -> asyncio.Task[MagnetarError | None]:

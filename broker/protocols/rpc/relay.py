@@ -20,6 +20,7 @@ from broker.protocols.rpc.credentials import Metadata, forwarding_metadata, prin
 from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.stream_writer import Context
 from broker.topic.rates.byte_budget import ByteBudget
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
@@ -126,7 +127,7 @@ class Relay:
                 login.renew_at_owner = pass_on
                 if login.principal is not sent:
                     await pass_on()
-            await asyncio.shield(replies)  # cancelling a read would end the call at the owner
+            await shield(replies)  # cancelling a read would end the call at the owner
         finally:
             login.renew_at_owner = None
             try:

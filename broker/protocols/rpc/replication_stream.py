@@ -10,6 +10,7 @@ import grpc
 from broker.api.requests import Principal
 from broker.protocols.rpc.stream_writer import Context
 from broker.service.broker import Broker
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed
 from magnetar.wire import broker_pb2 as pb
 
@@ -49,6 +50,6 @@ class _InboundLink:
         # gRPC allows one write at a time, and a cancelled one stays in progress.
         self.writing = asyncio.ensure_future(self._context.write(frame))
         try:
-            await asyncio.shield(self.writing)
+            await shield(self.writing)
         except grpc.aio.BaseError as error:
             raise ConnectionFailed("the peer closed the stream") from error

@@ -14,6 +14,7 @@ from broker.api.requests import Access
 from broker.topic.on_done import OnDone
 from broker.topic.state.producer_access import AccessState, Decision, ProducerAccess, ProducerGrant
 from broker.topic.state.state_records import StateRecord, TopicEpoch
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed, MagnetarError, ProducerBusy
 
 
@@ -190,6 +191,6 @@ class ProducerAdmission:
     async def _durable(self) -> None:
         """Wait until all changes to exclusive access so far are durable."""
         if self._writing is not None:
-            error = await asyncio.shield(self._writing)
+            error = await shield(self._writing)
             if error is not None:
                 raise error

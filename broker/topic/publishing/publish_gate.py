@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from broker.api.requests import MessagePosition
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.tenant_quota import TenantQuota
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicTerminated
 
 Refuse = Callable[[MagnetarError], None]
@@ -135,7 +136,7 @@ class PublishGate:
                 self._terminate(drained, get_refusal)
             )
             self._terminating.add_done_callback(self._decided)
-        return await asyncio.shield(self._terminating)
+        return await shield(self._terminating)
 
     async def _terminate(
         self,

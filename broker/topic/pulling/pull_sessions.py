@@ -30,6 +30,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
 from broker.topic.pulling.pull_session import Key, PullSession
 from broker.topic.subscriptions.subscription import Subscription
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
@@ -269,7 +270,7 @@ class PullSessions:
                 )
             task = self._opening[name] = asyncio.get_running_loop().create_task(self._open(opening))
             task.add_done_callback(lambda done: self._opened(name, done))
-        return await asyncio.shield(task)
+        return await shield(task)
 
     async def _open(self, opening: OpenConsumer) -> PullSession:
         session = PullSession(self._clock, self._leased)

@@ -15,6 +15,7 @@ from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
 from broker.topic.state.replication_records import BacklogDropped, SubscriptionShared
 from broker.topic.state.replication_state import Watermarks, held_records
 from broker.topic.subscriptions.subscription import Subscription
+from magnetar.concurrency.shielded import shield
 from magnetar.wire import broker_pb2 as pb
 from metadata.levels import REPLICATION
 
@@ -144,7 +145,7 @@ class SharedSubscriptions:
             oldest = 0 if update.name in self else await self._replica.first_ordinal()
             found = self._subscriptions.get(update.name)
             if found is not None and found.created is not None:
-                await asyncio.shield(found.created)
+                await shield(found.created)
             if self._is_outdated(update):
                 self._acknowledge_beyond_seek(update)
                 return

@@ -7,7 +7,6 @@ ones in their order.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
@@ -23,6 +22,7 @@ from broker.topic.replication.value_link import ValueLink, store_value
 from broker.topic.replication.value_table import ALL_KEYS, Kind, Value, ValueTable
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.replication_state import VALUE, Copied
+from magnetar.concurrency.shielded import shield
 from magnetar.entry import (
     Attribute,
     Columns,
@@ -206,7 +206,7 @@ class ValueSender:
         )
         copied = Copied(Origin(value.origin, value.ledger_id, VALUE), value.number)
         self.has_deleted = True
-        await asyncio.shield(store_value(replica, table, batch, copied, {}))
+        await shield(store_value(replica, table, batch, copied, {}))
 
 
 def _is_part_of(latest: Value, message: Value) -> bool:

@@ -10,6 +10,7 @@ from urllib.parse import quote_plus
 from magnetar.authentication.basic import basic_header
 from magnetar.authentication.parameters import fields_of, path_of
 from magnetar.concurrency.real_threads import in_thread
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.openid import ClientRefused, Throttle, discover, fetch, secure_url
@@ -75,7 +76,7 @@ class AuthenticationOauth2:
         """
         now_ms, token = self._clock.wall_ms(), self._token
         if now_ms >= token.discard_ms:
-            await asyncio.shield(self._renew())
+            await shield(self._renew())
         elif now_ms >= token.renew_ms:
             self._token = token._replace(renew_ms=now_ms + RETRY_MS)
             self._renew()

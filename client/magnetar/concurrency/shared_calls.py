@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from magnetar.concurrency.shielded import shield
+
 Key = TypeVar("Key", bound=Hashable)
 Result = TypeVar("Result")
 
@@ -35,7 +37,7 @@ class SharedCalls(Generic[Key, Result]):
             shared = self._calls[key] = _Call(call)
         shared.callers += 1
         try:
-            return await asyncio.shield(shared.task)
+            return await shield(shared.task)
         finally:
             shared.callers -= 1
             if not shared.callers:

@@ -9,8 +9,28 @@ from typing import TypeVar
 Result = TypeVar("Result")
 
 
+def shield(work: Awaitable[Result]) -> asyncio.Future[Result]:
+    """Like `asyncio.shield`, which since Python 3.14 logs even errors that another caller gets."""
+    inner = asyncio.ensure_future(work)
+    if inner.done():
+        return inner
+    outer: asyncio.Future[Result] = inner.get_loop().create_future()
+
+    def pass_on(_inner: object) -> None:
+        if inner.cancelled():
+            outer.cancel()
+        elif (error := inner.exception()) is None and not outer.done():
+            outer.set_result(inner.result())
+        elif error is not None and not outer.done():
+            outer.set_exception(error)
+
+    inner.add_done_callback(pass_on)
+    outer.add_done_callback(lambda _outer: inner.remove_done_callback(pass_on))
+    return outer
+
+
 def shielded(work: Awaitable[Result]) -> asyncio.Future[Result]:
-    """Like `asyncio.shield`, but an error without a caller is not logged as never retrieved."""
+    """Like `shield`, but an error without a caller is not logged as never retrieved."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
-    return asyncio.shield(task)
+    return shield(task)

@@ -11,6 +11,7 @@ from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass
 from typing import Any
 
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import EndOfTopic, MagnetarError
 from magnetar.handlers.key_queues import KeyQueues
 from magnetar.message import Message
@@ -175,7 +176,7 @@ class Listener:
         """
         self.begin_stop()
         if self._stopping is not None:
-            await asyncio.shield(self._stopping)
+            await shield(self._stopping)
 
     def begin_stop(self) -> None:
         """Begin to stop the listener, and return without waiting. No new handler calls start."""

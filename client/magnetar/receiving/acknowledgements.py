@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from math import inf
 
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import MagnetarError
 from magnetar.message import Message, ReceivedEntry, appended_ms_of, check_topic, epoch_of
 from magnetar.message_id import MessageId, stored_id
@@ -67,7 +68,7 @@ class Acknowledgement:
             if self._future is None:
                 self._future = asyncio.get_running_loop().create_future()
                 self._on_awaited()
-            yield from asyncio.shield(self._future)
+            yield from shield(self._future)
         if self.error is not None:
             raise self.error
 

@@ -14,6 +14,7 @@ from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import NO_SCHEMA_VERSION, Attribute, Formats
 from magnetar.enums import ProducerAccessMode
@@ -569,7 +570,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     async def _all_settled(self) -> None:
         if (last := self._core.last_batch) is not None:
-            await asyncio.shield(settled(last))
+            await shield(settled(last))
 
     async def _drain(self) -> bool:
         """Wait for the pending messages. If that takes too long, fail them and return False."""
@@ -680,7 +681,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     async def _finish_pending(self) -> None:
         while (last := self._core.last_batch) is not None and last.outcome is None:
-            await asyncio.shield(settled(last))
+            await shield(settled(last))
 
     async def _reconnect(self) -> Stream:
         connecting = asyncio.get_running_loop().create_task(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Iterator, Sequence
 
+from magnetar.concurrency.shielded import shield
 from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
@@ -156,7 +157,7 @@ class Tickets:
         parts = list(self._located())
         for batch, _, _, _ in parts:
             if batch.outcome is None:
-                yield from asyncio.shield(settled(batch))
+                yield from shield(settled(batch))
         # Raising the first error reports the failures of all these messages.
         for batch, first, count, _ in parts:
             batch.report(first, count)

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
 from magnetar.abridge import quoted
+from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import LAST_CHANCE_S, all_done
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
@@ -102,7 +103,7 @@ class Transaction:
             return
         if self._committing is None or self._committing.done():
             self._committing = _start(self._commit())
-        if (error := await asyncio.shield(self._committing)) is not None:
+        if (error := await shield(self._committing)) is not None:
             raise error
 
     async def abort(self) -> None:
@@ -119,7 +120,7 @@ class Transaction:
             how = "is committed" if self._committed else "may be committed; call commit() again"
             raise InvalidArgument(f"cannot abort the transaction: it {how}")
         self._abort_called = True
-        await asyncio.shield(self._begin_abort())
+        await shield(self._begin_abort())
 
     async def __aenter__(self) -> Self:
         return self

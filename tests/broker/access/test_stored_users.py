@@ -254,7 +254,15 @@ async def test_a_flood_of_logins_leaves_room_for_the_tenants_other_addresses(nod
 
 async def test_addresses_take_turns_and_their_number_is_bounded() -> None:
     checks, order = FairChecks(replace(PATIENT, hashing_threads=1, pending=1)), []
-    await asyncio.gather(*(checks.run("t", lambda x=x: order.append(x), x) for x in "aaaab"))
+    all_wait = threading.Event()
+
+    def work(address: str) -> None:
+        all_wait.wait(30)
+        order.append(address)
+
+    running = asyncio.gather(*(checks.run("t", lambda x=x: work(x), x) for x in "aaaab"))
+    asyncio.get_running_loop().call_soon(all_wait.set)
+    await running
     assert "".join(order) == "aabaa"
     with ExitStack() as stack:
         for address in "abcd":
