@@ -325,12 +325,10 @@ class Acknowledging:
         host = self._host
         if self._writing_since_s is not None or self._closed:
             return
-        for counts in (
-            *records_of(host.name, host.counts.take_changes()),
-            *host.counts.suspects.take_changes(host.name),
-        ):
-            self._count_writes += 1
-            host.write_state(counts, self._counts_written)
+        for failed in records_of(host.name, host.counts.take_changes()):
+            self._write_counts(failed)
+        for suspected in host.counts.suspects.take_changes(host.name):
+            self._write_counts(suspected)
         if not self._dirty and not self._waiting:
             return
         floor, waiting = host.cursor.floor, self._waiting
@@ -356,8 +354,12 @@ class Acknowledging:
 
         host.write_state(record, written)
 
-    def _counts_written(self, _error: MagnetarError | None) -> None:
-        self._count_writes -= 1
+    def _write_counts(self, record: StateRecord) -> None:
+        def written(_error: MagnetarError | None) -> None:
+            self._count_writes -= 1
+
+        self._count_writes += 1
+        self._host.write_state(record, written)
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements and redelivery counts so far are durable.
