@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import threading
 import time
 from abc import ABC, abstractmethod
 from base64 import b64encode
@@ -454,7 +455,8 @@ class Kafka(Driver):
             fetch_wait_max_ms=POLL_MS,
             allow_auto_create_topics=True,
         )
-        consumer = self._stack.enter_context(closing(kafka.Consumer(settings)))
+        consumer = kafka.Consumer(settings)
+        self._stack.callback(self._close_consumer, consumer)
         consumer.subscribe([topic])
         early = []
 
@@ -478,6 +480,12 @@ class Kafka(Driver):
         _until(is_member)
         consumer.commit(offsets=[kafka.TopicPartition(topic, 0, 0)], asynchronous=False)
         return lambda: [early.pop(0) for _ in [*early]] or poll()
+
+    @staticmethod
+    def _close_consumer(consumer: kafka.Consumer) -> None:
+        """The library may wait for ever to leave its group if it can no longer log in."""
+        (thread := threading.Thread(target=consumer.close, daemon=True)).start()
+        thread.join(WAIT_S)
 
     def _has_two_members(self, group: str) -> bool:
         """Then one of them gets no partition."""
