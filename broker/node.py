@@ -145,7 +145,8 @@ class BrokerNode:
         for protocol, class_name in _OPTIONAL_HANDLERS.items():
             if (port := getattr(settings, f"{protocol}_port")) is not None:
                 handler = getattr(import_module(f"broker.protocols.{protocol}.handler"), class_name)
-                handlers.append(handler(Address(settings.listen.host, port), self._tls))
+                more = [x for x, (own, _) in settings.listener_ports.items() if own == protocol]
+                handlers.append(handler(Address(settings.listen.host, port), self._tls, *more))
         return handlers
 
     @property
@@ -300,8 +301,9 @@ class BrokerNode:
 
     def _more_addresses(self) -> dict[str, Address]:
         found = {name: self._announced(name) for name in self._listening if name != GRPC}
-        for listener, address in self.settings.pulsar_listeners.items():
-            found[listener_key(PULSAR, listener)] = address
+        named = {PULSAR: self.settings.pulsar_listeners, KAFKA: self.settings.kafka_listeners}
+        for protocol, listeners in named.items():
+            found |= {listener_key(protocol, name): one for name, one in listeners.items()}
         return found
 
     def _connections_for_callers(self, own_address: Address) -> Connections:

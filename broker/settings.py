@@ -1165,6 +1165,10 @@ class BrokerSettings:
     pulsar: PulsarLimits = group(PulsarLimits, "pulsar")
     kafka_port: int | None = None
     """The port for Kafka's protocol, or None to leave it off."""
+    kafka_listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
+    """The address that metadata returns to the Kafka clients of each named listener."""
+    listener_ports: Mapping[int, tuple[str, str]] = field(default_factory=dict, hash=False)
+    """More ports to open, each with its protocol and the listener that its clients get."""
     amqp_port: int | None = None
     """The port for AMQP 0-9-1, or None to leave it off."""
     mqtt_port: int | None = None

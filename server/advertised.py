@@ -5,11 +5,15 @@ from __future__ import annotations
 import ipaddress
 import logging
 from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address, bare_host, is_loopback
 from magnetar.wire.listener_name import parse_listener_name
+from metadata.brokers import KAFKA, PULSAR
 from server.interfaces import own_host
+
+MAX_PORT: Final = 65_535
 
 _log = logging.getLogger(__name__)
 
@@ -65,6 +69,42 @@ def named_listeners(options: Iterable[str], flag: str = "--listener") -> dict[st
         except (ValueError, InvalidArgument) as error:
             raise InvalidArgument(f"{flag} {text.strip()}: {error}") from None
     return listeners
+
+
+class ProtocolListeners(NamedTuple):
+    """The listeners of Pulsar's and Kafka's clients, as in `BrokerSettings`."""
+
+    pulsar: dict[str, Address]
+    kafka: dict[str, Address]
+    ports: dict[int, tuple[str, str]]
+
+
+def protocol_listeners(pulsar: Iterable[str], kafka: Iterable[str]) -> ProtocolListeners:
+    """Parse `--pulsar-listener` and `--kafka-listener`, which may end in `@LOCAL_PORT`.
+
+    Kafka's clients cannot name a listener, so each needs a port, by default the advertised one.
+    Raises InvalidArgument for an invalid listener.
+    """
+    found = ProtocolListeners({}, {}, {})
+    for protocol, options, listeners in (PULSAR, pulsar, found.pulsar), (KAFKA, kafka, found.kafka):
+        flag = f"--{protocol}-listener"
+        parts = [one.strip().partition("@") for one in ",".join(options).split(",") if one.strip()]
+        listeners.update(named_listeners((text for text, _, _ in parts), flag))
+        for text, at, local in parts:
+            if not text or (at and not (local.isdecimal() and 0 < int(local) <= MAX_PORT)):
+                raise InvalidArgument(
+                    f"{flag} {text}@{local}: expected NAME=HOST:PORT@LOCAL_PORT, with a local port"
+                    f" from 1 to {MAX_PORT}"
+                )
+            name, address = _listener(text)
+            if at or protocol == KAFKA:
+                port = int(local) if at else address.port
+                if found.ports.setdefault(port, (protocol, name)) != (protocol, name):
+                    raise InvalidArgument(
+                        f"{flag} {text}: another listener opens port {port}; add @LOCAL_PORT with"
+                        " a free port"
+                    )
+    return found
 
 
 def _listener(text: str) -> tuple[str, Address]:

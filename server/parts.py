@@ -129,6 +129,8 @@ class Broker:
     amqp_port: int | None = None
     mqtt_port: int | None = None
     rocketmq_port: int | None = None
+    kafka_listeners: Mapping[str, Address] = field(default_factory=dict)
+    listener_ports: Mapping[int, tuple[str, str]] = field(default_factory=dict)
 
 
 def _folder(path: Path) -> Path:
@@ -251,6 +253,8 @@ async def _running_broker(
             mqtt_port=settings.mqtt_port,
             rocketmq_port=settings.rocketmq_port,
             pulsar_listeners=settings.pulsar_listeners,
+            kafka_listeners=settings.kafka_listeners,
+            listener_ports=settings.listener_ports,
         ),
         settings.settings,
     )

@@ -30,6 +30,12 @@ def certificate_of(transport: asyncio.BaseTransport) -> bytes:
     return (tls and tls.getpeercert(True)) or b""
 
 
+def listener_of(broker: Broker, transport: asyncio.BaseTransport) -> str:
+    """Return the name of the listener whose port a client has connected to, or "" for none."""
+    port = (transport.get_extra_info("sockname") or ("", 0))[1]
+    return broker.settings.listener_ports.get(port, ("", ""))[1]
+
+
 def register(
     broker: Broker, protocol: str, transport: asyncio.BaseTransport, socket: Socket
 ) -> Connection:
@@ -111,8 +117,9 @@ class TcpHandler(ABC):
 
     protocol: str
 
-    def __init__(self, address: Address, tls: Tls | None) -> None:
+    def __init__(self, address: Address, tls: Tls | None, *listener_ports: int) -> None:
         self.connections: set[OpenConnection] = set()
+        self._listener_ports = listener_ports
         self._address = address
         self._tls = tls
         self._clock: Clock | None = None
@@ -127,11 +134,17 @@ class TcpHandler(ABC):
         return HandlerCounters(streams=sum(one.streams for one in self.connections))
 
     async def open(self) -> Address:
+        host = self._address.host
+        for port in self._listener_ports:  # first, so that port 0 cannot pick one of them
+            self._bind(Address(host, port), f"--{self.protocol}-listener")
+        self._bind(self._address, f"--{self.protocol}-port")
+        return Address(host, self._sockets[-1].getsockname()[1])
+
+    def _bind(self, address: Address, flag: str) -> None:
         try:
-            self._sockets = open_sockets(self._address)
+            self._sockets = [*self._sockets, *open_sockets(address)]
         except OSError as error:
-            raise cannot_listen(self._address, f"--{self.protocol}-port", error) from error
-        return Address(self._address.host, self._sockets[0].getsockname()[1])
+            raise cannot_listen(address, flag, error) from error
 
     async def serve(self, context: HandlerContext) -> None:
         self._clock, tls = context.broker.clock, self._tls

@@ -12,7 +12,13 @@ import pytest
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
 from server import interfaces
-from server.advertised import advertised_address, listening_host, named_listeners, warn_if_loopback
+from server.advertised import (
+    advertised_address,
+    listening_host,
+    named_listeners,
+    protocol_listeners,
+    warn_if_loopback,
+)
 from server.interfaces import own_host
 
 
@@ -142,3 +148,19 @@ def test_listeners_are_repeated_or_listed() -> None:
 def test_a_bad_listener_is_refused(option: str, complaint: str) -> None:
     with pytest.raises(InvalidArgument, match=f"--listener .*{complaint}"):
         named_listeners([option])
+
+
+def test_a_kafka_listener_opens_its_port_and_a_pulsar_listener_only_a_local_port():
+    found = protocol_listeners(["a=gate:1, b=gate:2@12"], ["A=gate:3", "b=[::1]:3@14"])
+
+    assert found.pulsar == {"a": Address("gate", 1), "b": Address("gate", 2)}
+    assert found.kafka == {"a": Address("gate", 3), "b": Address("::1", 3)}
+    assert found.ports == {12: ("pulsar", "b"), 3: ("kafka", "a"), 14: ("kafka", "b")}
+
+
+@pytest.mark.parametrize(
+    "option", ["a=gate:1@", "a=gate:1@0", "a=gate:1@65536", "@1", "a=gate:1,b=other:1", "gate:1"]
+)
+def test_an_invalid_kafka_listener_is_refused(option):
+    with pytest.raises(InvalidArgument, match="--kafka-listener"):
+        protocol_listeners([], [option])

@@ -56,6 +56,8 @@ class Client:
         self.connection = connection
         self.address = connection.address
         self.credentials = ConnectionCredentials(context.broker, connection, certificate)
+        self.listener = ""
+        """The named listener whose addresses the client gets."""
         self.namespace = Resource(DEFAULT_TENANT, DEFAULT_NAMESPACE)
         self.header = Header(API_VERSIONS, 0, 0)
         """The header of the request that is being handled."""

@@ -26,24 +26,28 @@ from broker.protocols.kafka.messages.cluster import (
 )
 from broker.protocols.kafka.topics import create_on_first_use
 from magnetar.errors import ConnectionFailed, ResourceExists, TopicNotFound
-from metadata.brokers import KAFKA, BrokerRegistration
+from metadata.brokers import KAFKA, BrokerRegistration, listener_key
 
 NODE_IDS: Final = 1_000_000
 GROUP_KEY, TRANSACTION_KEY = 0, 1
 
 
-def nodes_of(brokers: Iterable[BrokerRegistration]) -> dict[str, Node]:
-    """Return the brokers that have a Kafka port, by id. A node id is a hash of the broker's id."""
+def nodes_of(brokers: Iterable[BrokerRegistration], listener: str) -> dict[str, Node]:
+    """Return the brokers that serve the Kafka clients of a listener, by id.
+
+    A node id is a hash of the broker's id, and is the same for all listeners.
+    """
     nodes: dict[str, Node] = {}
     taken: set[int] = set()
     for one in brokers:
-        if (address := one.more_addresses.get(KAFKA)) is not None:
+        if KAFKA in one.more_addresses:
             digest = blake2b(one.broker_id.encode(), digest_size=8).digest()
             node_id = int.from_bytes(digest, "big") % NODE_IDS
             while node_id in taken:
                 node_id += 1
             taken.add(node_id)
-            nodes[one.broker_id] = Node(node_id, address.host, address.port)
+            if (address := one.more_addresses.get(listener_key(KAFKA, listener))) is not None:
+                nodes[one.broker_id] = Node(node_id, address.host, address.port)
     return nodes
 
 
@@ -76,7 +80,7 @@ class Cluster:
             partitions, lambda key: client.requests.leader_of(*key), DESCRIBE_TIMEOUT_S
         )
         brokers = client.broker.directory.all()
-        nodes = nodes_of(brokers)
+        nodes = nodes_of(brokers, client.listener)
         internal = await client.broker.internal_topics.among(one.name.full for one in found)
         for topic in found:
             described_partitions = [
@@ -132,11 +136,11 @@ class Cluster:
                     f"unsupported coordinator type {key_type}; use 0 (group) or 1 (transaction)",
                 )
             leader = await requests.find_coordinator(client.principal, client.namespace, key)
-            node = nodes_of(client.broker.directory.all()).get(leader.broker_id if leader else "")
-            if node is None:
+            nodes = nodes_of(client.broker.directory.all(), client.listener)
+            if (node := nodes.get(leader.broker_id if leader else "")) is None:
                 raise ConnectionFailed(
                     "the coordinator is not available to Kafka's clients; try again, or start all"
-                    " brokers with --kafka-port"
+                    f" brokers with --kafka-{'listener' if client.listener else 'port'}"
                 )
         except FAILURES as error:
             code, message = described(

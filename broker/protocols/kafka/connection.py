@@ -42,6 +42,7 @@ from broker.protocols.tcp_port import (
     OpenConnection,
     ReadBuffer,
     certificate_of,
+    listener_of,
     register,
 )
 from magnetar.concurrency.waiters import Waiters
@@ -89,6 +90,7 @@ class KafkaConnection(asyncio.Protocol):
         self._received = ReadBuffer(self._transport)
         connection = register(self._context.broker, KAFKA, transport, self)
         self._client = Client(self._context, connection, certificate_of(transport))
+        self._client.listener = listener_of(self._context.broker, transport)
         self._login = Login(self._client)
         self._producers = Producers(self._client, self._respond)
         self._handlers = _handlers(self._client, self._login, self._producers)

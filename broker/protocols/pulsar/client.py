@@ -10,7 +10,7 @@ from typing import Any, Final
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import encode
-from broker.protocols.tcp_port import WriteBuffer, register
+from broker.protocols.tcp_port import WriteBuffer, listener_of, register
 from magnetar.errors import InvalidArgument
 from metadata.brokers import PULSAR
 
@@ -33,6 +33,8 @@ class Client:
         self.limits = broker.settings.pulsar
         self.connection = register(broker, PULSAR, transport, self)
         self.address = self.connection.address
+        self.listener = listener_of(broker, transport)
+        """The named listener of lookups that name none."""
         self.max_message_bytes = 0
         self.is_go_client = False
         """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""

@@ -53,7 +53,7 @@ class Lookups:
         self._client.request(request.request_id, work, "lookup_result", outcome=OWNER_FAILED)
 
     async def _lookup(self, request: pb.Lookup) -> None:
-        listener = text(request.listener).lower()
+        listener = text(request.listener).lower() or self._client.listener
         topic, principal = text(request.topic), self._login.principal
         if topic.startswith(f"{PULSAR_ASSIGNMENT}-partition-"):
             address = await self._broker.transactions.pulsar_endpoint(principal)

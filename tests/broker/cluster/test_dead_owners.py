@@ -229,7 +229,7 @@ async def test_kafka_metadata_names_a_live_leader_that_then_takes_the_partition(
     for node in survivors:
         async with connected(node.kafka_address) as raw:
             named.add((await raw.metadata(NAME.local)).partitions[0].leader)
-    nodes = nodes_of(survivors[0].broker.directory.all())
+    nodes = nodes_of(survivors[0].broker.directory.all(), "")
     [leader] = [one for one in survivors if {nodes[one.settings.broker_id].node_id} == named]
     assert not any(one.broker.registry.get(TOPIC) for one in survivors)
 

@@ -97,8 +97,18 @@ PulsarListeners = Annotated[
     list[str] | None,
     typer.Option(
         "--pulsar-listener",
-        metavar="NAME=HOST:PORT",
-        help="This broker's address for Pulsar's clients with that listener name; can be repeated.",
+        metavar="NAME=HOST:PORT[@LOCAL_PORT]",
+        help="This broker's address for Pulsar's clients that have that listener name or connect to"
+        " LOCAL_PORT, which it opens; can be repeated.",
+    ),
+]
+KafkaListeners = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--kafka-listener",
+        metavar="NAME=HOST:PORT[@LOCAL_PORT]",
+        help="This broker's address for Kafka's clients that connect to LOCAL_PORT, by default"
+        " PORT, which it opens; can be repeated.",
     ),
 ]
 SessionTimeout = Annotated[
@@ -346,6 +356,7 @@ def broker(
     pulsar_port: PulsarPort = None,
     pulsar_listener: PulsarListeners = None,
     kafka_port: KafkaPort = None,
+    kafka_listener: KafkaListeners = None,
     amqp_port: AmqpPort = None,
     mqtt_port: MqttPort = None,
     rocketmq_port: RocketMqPort = None,
@@ -361,12 +372,26 @@ def broker(
     """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import advertised_address, listening_host, named_listeners
+    from server.advertised import (
+        advertised_address,
+        listening_host,
+        named_listeners,
+        protocol_listeners,
+    )
     from server.parts import Broker, serve_broker
     from server.process import run
 
     if pulsar_listener and pulsar_port is None:
-        raise typer.BadParameter("--pulsar-listener opens no port; give --pulsar-port too")
+        raise typer.BadParameter("--pulsar-listener needs --pulsar-port; give that too")
+    if kafka_listener and kafka_port is None:
+        raise typer.BadParameter("--kafka-listener needs --kafka-port; give that too")
+    named = protocol_listeners(pulsar_listener or (), kafka_listener or ())
+    own_ports = {port, http_port, pulsar_port, kafka_port, amqp_port, mqtt_port, rocketmq_port}
+    if taken := named.ports.keys() & own_ports:
+        raise typer.BadParameter(
+            f"a listener cannot open port {min(taken)}, which another option has; end it in"
+            " @LOCAL_PORT with a free port"
+        )
     host = listening_host(host)
     settings = Broker(
         metadata_url=metadata,
@@ -379,7 +404,9 @@ def broker(
         settings=_set_values(context, "broker", changes),
         security=_security(context),
         pulsar_port=pulsar_port,
-        pulsar_listeners=named_listeners(pulsar_listener or (), "--pulsar-listener"),
+        pulsar_listeners=named.pulsar,
+        kafka_listeners=named.kafka,
+        listener_ports=named.ports,
         kafka_port=kafka_port,
         amqp_port=amqp_port,
         mqtt_port=mqtt_port,

@@ -13,6 +13,7 @@ import pytest
 from broker.protocols.pulsar.errors import Code
 from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
+from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
@@ -238,6 +239,23 @@ async def test_a_listener_has_its_own_address():
 
         assert (await lookup("Outside")).url == "pulsar://broker.example:16650"
         assert await refusal(lookup("other")) is Code.NOT_ALLOWED
+
+
+async def test_the_clients_of_a_listener_s_port_need_not_name_it():
+    listeners, port = {"outside": Address("broker.example", 16_650)}, free_port()
+    async with (
+        broker(pulsar_listeners=listeners, listener_ports={port: ("pulsar", "outside")}) as (
+            node,
+            _,
+        ),
+        connected(node.pulsar_address) as inside,
+        connected(Address(LOOPBACK, port)) as outside,
+    ):
+        found = [await x.request("lookup", "lookup_result", topic=TOPIC) for x in (inside, outside)]
+
+        assert [x.url for x in found] == [
+            f"pulsar://{x}" for x in (node.pulsar_address, *listeners.values())
+        ]
 
 
 async def test_without_its_port_the_handler_is_not_imported():
