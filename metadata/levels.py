@@ -97,6 +97,8 @@ RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
 ENTRY_GROUPS: Final = 13
 """The format version from which bookies store several entries in one record."""
+CONVERTED_GROUPS: Final = 13
+"""The format version from which a consumer group can have members of both protocols."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

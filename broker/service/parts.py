@@ -370,7 +370,11 @@ class BrokerParts:
             context.settings.broker_id,
         )
         shared = GroupContext(
-            context.settings.groups, context.clock, context.random, self.offset_mirror.wake
+            context.settings.groups,
+            context.clock,
+            context.random,
+            requests.level,
+            self.offset_mirror.wake,
         )
         self.features.add(Groups, lambda topic: Groups(topic, shared))
         self.offset_requests = OffsetRequests(requests)

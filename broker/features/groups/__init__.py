@@ -9,6 +9,8 @@ coordinator, and its state ledger stores the members and commits.
 - `group`: the rules of a classic group, whose leader assigns the partitions.
 - `assigned_group`: the rules of a group whose coordinator assigns them.
 - `assignors`: how the coordinator does that.
+- `conversion`: converts a running group from one kind to the other.
+- `consumer_protocol`: the formats of a classic member's subscription and assignment.
 - `coordinator`: runs the groups of one topic, and stores their state.
 - `store`, `records`: what a coordinator stores.
 - `offset_mirror`: copies committed offsets to their partitions.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -33,7 +33,10 @@ class Problem(Enum):
     FENCED_INSTANCE = "a newer member has the same instance id"
     ILLEGAL_GENERATION = "the group has another generation"
     REBALANCING = "the group is rebalancing, and the member must join again"
-    OTHER_KIND = "the group has members with another group.protocol; stop them first"
+    OTHER_KIND = (
+        "the group has classic members that cannot be converted, because they need their own"
+        " assignor or a broker runs an older release; stop them first"
+    )
     FENCED_EPOCH = "the member's epoch is wrong, and it must join again"
     STALE_EPOCH = "the member's epoch is not the current one"
     UNRELEASED_INSTANCE = "another member with this instance id has not left"
@@ -78,7 +81,7 @@ class MemberInfo(NamedTuple):
     session_timeout_ms: int
     rebalance_timeout_ms: int
     protocols: Mapping[str, bytes]
-    """The member's metadata for each protocol, in order of preference. Brokers do not read it."""
+    """The member's metadata for each protocol, in order of preference."""
     assignment: bytes = b""
 
     @property
@@ -96,8 +99,6 @@ class Join(NamedTuple):
     gets_id_first: bool = False
     """Whether a new member gets its id in a refusal, so that a lost response leaves no member."""
     can_skip_assignment: bool = False
-    topics_in: Callable[[bytes], set[str] | None] = lambda _metadata: None
-    """Returns the topics that a protocol's metadata subscribe to, or None if they are unknown."""
 
 
 class Joined(NamedTuple):
@@ -138,6 +139,19 @@ class SubscribedTopic(NamedTuple):
     partitions: int
 
 
+Topics = Mapping[bytes, SubscribedTopic]
+"""Topics by their ids."""
+FindTopics = Callable[[Collection[str]], Awaitable[Topics]]
+"""Returns those of the named topics that exist."""
+
+
+class ClassicProtocols(NamedTuple):
+    """What only a classic member has, in a group whose partitions the coordinator assigns."""
+
+    session_timeout_ms: int
+    protocols: Mapping[str, bytes]
+
+
 class AssignedMember(NamedTuple):
     """A member of a group whose partitions the coordinator assigns."""
 
@@ -154,13 +168,16 @@ class AssignedMember(NamedTuple):
     assigned: frozenset[Partition] = frozenset()
     revoking: frozenset[Partition] = frozenset()
     """The partitions that the member must give up, and that no other may get until then."""
+    classic: ClassicProtocols | None = None
 
     @property
     def size_bytes(self) -> int:
         """About the stored size, without the partitions."""
         names = (*self.wanted.topics, *(one.name for one in self.topics.values()))
         texts = (*self[:4], self.wanted.pattern, self.wanted.assignor, *names)
-        return sum(len(str(one).encode()) + 24 for one in texts)
+        protocols = self.classic.protocols if self.classic else {}
+        size_bytes = sum(len(str(one).encode()) + 24 for one in (*texts, *protocols))
+        return size_bytes + sum(map(len, protocols.values()))
 
 
 class Heartbeat(NamedTuple):
@@ -173,7 +190,7 @@ class Heartbeat(NamedTuple):
     host: str
     rebalance_timeout_ms: int
     wanted: Wanted
-    topics: Mapping[bytes, SubscribedTopic]
+    topics: Topics
     owned: frozenset[Partition] | None
     is_full: bool = False
     """Whether the member has sent every field, as it does after an error."""

@@ -3,15 +3,19 @@
 Each change of the members or their topics begins a group epoch with a new target assignment. With
 its heartbeats, a member first gives up what is not in its target, then enters the epoch, and then
 gets each partition that no other member has (K7). Only the members are stored.
+
+A classic member takes the same steps with its joins. It learns its partitions when it syncs, and
+its heartbeat tells it to join whenever it has a step to take (K9).
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from broker.features.groups.api import (
+    CONSUMER,
     JOINING,
     LEAVING,
     PAUSING,
@@ -22,10 +26,18 @@ from broker.features.groups.api import (
     GroupError,
     GroupState,
     Heartbeat,
+    Join,
+    Joined,
+    MemberInfo,
     Partition,
     Problem,
+    Synced,
+    Topics,
 )
 from broker.features.groups.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignment
+from broker.features.groups.consumer_protocol import with_ids, write_assignment
+from broker.features.groups.conversion import subscribed, subscription_of
+from broker.features.groups.group import check_session_timeout
 from broker.features.groups.records import MemberRemoved, MemberStored
 from broker.settings import GroupLimits
 
@@ -52,14 +64,17 @@ class AssignedGroup:
         self._epoch = max([1, *(one.epoch for one in self._members.values())])
         self._target: Assignment = {key: {*one.assigned} for key, one in self._members.items()}
         self._is_target_stale = True
-        self._session_ends_s = dict.fromkeys(
-            self._members, now_s + limits.consumer_session_timeout_s
-        )
+        self._session_ends_s = {key: now_s + self._session_s(x) for key, x in self._members.items()}
         self._revoke_by_s = {
             key: now_s + one.rebalance_timeout_ms / 1000
             for key, one in self._members.items()
             if one.revoking
         }
+        """When each member must have given up partitions, or a classic one joined or synced."""
+
+    @property
+    def members(self) -> Mapping[str, AssignedMember]:
+        return self._members
 
     @property
     def is_unused(self) -> bool:
@@ -84,30 +99,10 @@ class AssignedGroup:
         if request.epoch in (LEAVING, PAUSING):
             self._leave_or_pause(request)
             return Beat(request.member_id, request.epoch)
-        before = self._joining(request) if request.epoch == JOINING else self._staying(request)
-        member = before._replace(
-            member_id=request.member_id,
-            client_id=request.client_id,
-            host=request.host,
-            rebalance_timeout_ms=request.rebalance_timeout_ms or before.rebalance_timeout_ms,
-            wanted=request.wanted,
-            topics=request.topics,
-        )
-        self._check_size(member, before)
-        is_new = before.member_id not in self._members
-        if before.member_id != member.member_id:  # a static member has restarted
-            self._target[member.member_id] = self._target[before.member_id]
-            self._remove(before.member_id)
-        if is_new or (member.wanted, member.topics) != (before.wanted, before.topics):
-            self._begin_epoch()
-        stored, self._members[member.member_id] = self._members.get(member.member_id), member
-        if request.epoch == JOINING:  # it has no partitions, whatever it had before
-            kept = member.assigned & self._targets()[member.member_id]
-            member = member._replace(assigned=kept, revoking=frozenset())
-        member = self._members[member.member_id] = self._reconciled(member, request.owned, now_s)
-        self._session_ends_s[member.member_id] = now_s + self._limits.consumer_session_timeout_s
-        if member != stored:
-            self._store(MemberStored(self._name, member))
+        before, member = self.check_heartbeat(request)
+        # A member that joins has no partitions, whatever it had before.
+        keeps = frozenset[Partition]() if request.epoch == JOINING else None
+        member = self._update(before, member, request.owned, now_s, keeps=keeps)
         must_tell = (
             request.is_full or request.epoch == JOINING or member.assigned != before.assigned
         )
@@ -116,6 +111,55 @@ class AssignedGroup:
             member.member_id, member.epoch, member.assigned if must_tell else None, is_waiting
         )
 
+    def check_heartbeat(self, request: Heartbeat) -> tuple[AssignedMember, AssignedMember]:
+        """Return a member before and with the request's fields. Raises GroupError."""
+        before = self._joining(request) if request.epoch == JOINING else self._staying(request)
+        member = before._replace(
+            member_id=request.member_id,
+            client_id=request.client_id,
+            host=request.host,
+            rebalance_timeout_ms=request.rebalance_timeout_ms or before.rebalance_timeout_ms,
+            wanted=request.wanted,
+            topics=request.topics,
+            classic=None,
+        )
+        self._check_size(member, before)
+        return before, member
+
+    def _update(
+        self,
+        before: AssignedMember,
+        member: AssignedMember,
+        owned: frozenset[Partition] | None,
+        now_s: float,
+        *,
+        keeps: frozenset[Partition] | None,
+    ) -> AssignedMember:
+        """Replace a member, move it towards its target, and store it.
+
+        `keeps` is all that a joining member still has. It need not revoke any other partition.
+        """
+        key, is_new = member.member_id, before.member_id not in self._members
+        if before.member_id != key:  # a static member has restarted
+            self._target[key] = self._target[before.member_id]
+            self._remove(before.member_id)
+        if is_new or (member.wanted, member.topics) != (before.wanted, before.topics):
+            self._begin_epoch()
+        stored, self._members[key] = self._members.get(key), member
+        if keeps is not None:
+            assigned = member.assigned & (self._targets()[key] | keeps)
+            member = member._replace(assigned=assigned, revoking=member.revoking & keeps)
+        member = self._members[key] = self._reconciled(member, owned, now_s)
+        self._session_ends_s[key] = now_s + self._session_s(member)
+        if member != stored:
+            self._store(MemberStored(self._name, member))
+        return member
+
+    def _session_s(self, member: AssignedMember) -> float:
+        if member.classic is None:
+            return self._limits.consumer_session_timeout_s
+        return member.classic.session_timeout_ms / 1000
+
     def _holder_of(self, instance_id: str) -> AssignedMember | None:
         holders = (one for one in self._members.values() if one.instance_id == instance_id)
         return next(holders, None) if instance_id else None
@@ -123,16 +167,21 @@ class AssignedGroup:
     def _joining(self, request: Heartbeat) -> AssignedMember:
         holder = self._holder_of(request.instance_id)
         if holder is not None and holder.member_id != request.member_id:
-            if holder.epoch != PAUSING or request.member_id in self._members:
+            # A static classic member stops without leaving.
+            is_released = holder.epoch == PAUSING or holder.classic is not None
+            if not is_released or request.member_id in self._members:
                 raise GroupError(Problem.UNRELEASED_INSTANCE)
             return holder
+        return self._known_or_new(request)
+
+    def _known_or_new(self, request: Heartbeat | MemberInfo) -> AssignedMember:
         if (known := self._members.get(request.member_id)) is not None:
             return known
         if len(self._members) >= self._limits.max_members:
             raise GroupError(Problem.TOO_LARGE)
         return AssignedMember(request.member_id, request.instance_id)
 
-    def _known(self, request: Heartbeat) -> AssignedMember:
+    def _known(self, request: Heartbeat | Caller) -> AssignedMember:
         holder = self._holder_of(request.instance_id)
         if holder is not None and holder.member_id != request.member_id:
             raise GroupError(Problem.FENCED_INSTANCE)
@@ -142,6 +191,8 @@ class AssignedGroup:
 
     def _staying(self, request: Heartbeat) -> AssignedMember:
         member = self._known(request)
+        if member.classic is not None:
+            raise GroupError(Problem.UNKNOWN_MEMBER)
         has_missed_response = request.epoch == member.previous_epoch and (
             request.owned is not None and request.owned <= member.assigned
         )
@@ -171,17 +222,21 @@ class AssignedGroup:
         if revoking := member.assigned - target:
             self._revoke_by_s[key] = now_s + member.rebalance_timeout_ms / 1000
             return member._replace(assigned=member.assigned - revoking, revoking=revoking)
-        missing = target - member.assigned
-        for other in self._members.values() if missing else ():
-            if other.member_id != key:
-                missing = missing - other.assigned - other.revoking
         if member.epoch != self._epoch:
             member = member._replace(epoch=self._epoch, previous_epoch=max(member.epoch, JOINING))
-        return member._replace(assigned=member.assigned | missing, revoking=frozenset())
+        return member._replace(assigned=member.assigned | self._free(member), revoking=frozenset())
+
+    def _free(self, member: AssignedMember) -> set[Partition]:
+        """Return the partitions of a member's target that no member has."""
+        missing = self._targets()[member.member_id] - member.assigned
+        for other in self._members.values() if missing else ():
+            if other.member_id != member.member_id:
+                missing = missing - other.assigned - other.revoking
+        return missing
 
     def _leave_or_pause(self, request: Heartbeat) -> None:
         member = self._known(request)
-        if request.epoch == PAUSING and member.instance_id:
+        if request.epoch == PAUSING and member.instance_id and member.classic is None:
             self._revoke_by_s.pop(member.member_id, None)
             paused = member._replace(epoch=PAUSING, previous_epoch=JOINING, revoking=frozenset())
             self._members[member.member_id] = paused
@@ -190,12 +245,74 @@ class AssignedGroup:
             self._remove(member.member_id)
             self._begin_epoch()
 
-    def leave(self, caller: Caller, _now_s: float) -> None:
-        """Remove a member at an operator's request. Raises GroupError."""
-        member = self._holder_of(caller.instance_id) or self._members.get(caller.member_id)
-        if member is None:
+    # --- classic members
+
+    def join(self, request: Join, new_id: str, topics: Topics, now_s: float) -> Joined:
+        """Add or update a classic member, which gets `new_id` if it has no id.
+
+        `topics` are those that it subscribes to or owns. Raises GroupError.
+        """
+        info = request.member._replace(member_id=request.member.member_id or new_id)
+        if request.member.member_id and info.instance_id:
+            self._known(Caller(info.member_id, info.instance_id))
+        before = self._holder_of(info.instance_id) or self._known_or_new(info)
+        self._check_protocols(request, before)
+        member = subscribed(before, info, topics)
+        self._check_size(member, before)
+        if request.gets_id_first and not (request.member.member_id or info.instance_id):
+            raise GroupError(Problem.MEMBER_ID_REQUIRED, new_id)
+        owned, key = with_ids(subscription_of(info).owned, topics), info.member_id
+        member = self._update(before, member, owned, now_s, keeps=owned)
+        self._revoke_by_s[key] = now_s + member.rebalance_timeout_ms / 1000
+        return Joined(member.epoch, CONSUMER, next(iter(info.protocols)), "", key)
+
+    def _check_protocols(self, request: Join, before: AssignedMember) -> None:
+        check_session_timeout(request.member, self._limits)
+        shared = {*request.member.protocols}
+        for key, one in self._members.items():
+            if one.classic is not None and key != before.member_id:
+                shared &= one.classic.protocols.keys()
+        if request.protocol_type != CONSUMER or not shared:
+            raise GroupError(Problem.INCONSISTENT_PROTOCOL)
+
+    def sync(self, caller: Caller, now_s: float) -> Synced:
+        """Return the assignment that a classic member's last join has made. Raises GroupError."""
+        member, protocol = self._current(caller, now_s)
+        if not member.revoking:
+            self._revoke_by_s.pop(member.member_id, None)
+        return Synced(CONSUMER, protocol, write_assignment(member.assigned, member.topics))
+
+    def classic_heartbeat(self, caller: Caller, topics: Topics | None, now_s: float) -> None:
+        """Extend a classic member's session. Raises GroupError if it must join again.
+
+        `topics` are those that it subscribes to, if they were looked up.
+        """
+        member, _ = self._current(caller, now_s)
+        key = member.member_id
+        # Only a leader would join by itself when a topic changes, and there is none.
+        has_old_topics = topics is not None and topics != member.topics
+        is_behind = member.epoch != self._epoch or not member.assigned <= self._targets()[key]
+        if has_old_topics or is_behind or member.revoking or self._free(member):
+            self._revoke_by_s.setdefault(key, now_s + member.rebalance_timeout_ms / 1000)
+            raise GroupError(Problem.REBALANCING)
+
+    def _current(self, caller: Caller, now_s: float) -> tuple[AssignedMember, str]:
+        """Extend a classic member's session, and return it with the protocol that it prefers."""
+        member = self._known(caller)
+        if member.classic is None:
             raise GroupError(Problem.UNKNOWN_MEMBER)
-        self._remove(member.member_id)
+        if caller.generation != member.epoch:
+            raise GroupError(Problem.ILLEGAL_GENERATION)
+        self._session_ends_s[member.member_id] = now_s + self._session_s(member)
+        return member, next(iter(member.classic.protocols))
+
+    # --- all members
+
+    def leave(self, caller: Caller, _now_s: float) -> None:
+        """Remove a member, which an operator may name by its instance id. Raises GroupError."""
+        if not caller.member_id and (holder := self._holder_of(caller.instance_id)):
+            caller = caller._replace(member_id=holder.member_id)
+        self._remove(self._known(caller).member_id)
         self._begin_epoch()
 
     def advance(self, now_s: float) -> None:
@@ -205,11 +322,13 @@ class AssignedGroup:
             self._remove(key)
             self._begin_epoch()
 
-    def check_commit(self, caller: Caller, _now_s: float) -> None:
+    def check_commit(self, caller: Caller, now_s: float) -> None:
         """Raise GroupError unless the caller is a member with its current epoch (K5)."""
         if (member := self._members.get(caller.member_id)) is None:
             raise GroupError(Problem.UNKNOWN_MEMBER)
-        if caller.generation != member.epoch:
+        if member.classic is not None:
+            self._current(caller, now_s)
+        elif caller.generation != member.epoch:
             raise GroupError(Problem.STALE_EPOCH)
 
     def _remove(self, member_id: str) -> None:

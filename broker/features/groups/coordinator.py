@@ -13,6 +13,7 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from broker.api.internal_topics import GROUP_TOPICS
+from broker.api.requests import NotServing
 from broker.features.groups.api import (
     CONSUMER,
     JOINING,
@@ -21,6 +22,7 @@ from broker.features.groups.api import (
     Beat,
     Caller,
     Commit,
+    FindTopics,
     GroupDescription,
     GroupError,
     GroupState,
@@ -32,8 +34,10 @@ from broker.features.groups.api import (
     Wanted,
 )
 from broker.features.groups.assigned_group import AssignedGroup
+from broker.features.groups.conversion import assigned_members, classic_group, topics_of
 from broker.features.groups.group import Group
 from broker.features.groups.records import (
+    GroupConverted,
     GroupDeleted,
     GroupRecord,
     GroupStored,
@@ -47,6 +51,7 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from metadata.levels import CONVERTED_GROUPS
 
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
@@ -80,6 +85,7 @@ class GroupContext:
     limits: GroupLimits
     clock: Clock
     random: Random
+    level: Callable[[], int]
     on_commit: Callable[[], None]
     """Called when there are commits to mirror."""
 
@@ -117,42 +123,57 @@ class Coordinator:
         """Whether the topic must stay loaded: a group has members, or commits are not mirrored."""
         return bool(self._groups or self._store.unmirrored)
 
-    # --- classic groups
+    # --- classic members
 
-    async def join(self, name: str, request: Join) -> Joined:
-        """Add or update a member of a classic group, and wait until it has a generation."""
+    async def join(self, name: str, request: Join, find: FindTopics) -> Joined:
+        """Add or update a classic member, and wait until it has a generation."""
         self._check_request(name, creates=True)
-        new_id = self._new_id(request.member.client_id)
+        new_id, topics = self._new_id(request.member.client_id), None
+        if isinstance(self._group(name), AssignedGroup):
+            self._check_level(Problem.INCONSISTENT_PROTOCOL)
+            topics = await find(topics_of([request.member]))
+            self._check_request(name, creates=True)
         with self._response() as (future, respond):
-            with self._changing(name, self._classic(name, Problem.INCONSISTENT_PROTOCOL)) as group:
-                group.join(request, new_id, respond, self._clock.monotonic_s())
+            with self._changing(name, self._group(name)) as group:
+                if isinstance(group, Group):
+                    group.join(request, new_id, respond, self._clock.monotonic_s())
+                else:
+                    respond(group.join(request, new_id, topics or {}, self._clock.monotonic_s()))
             result: Joined = await future
-            return result
+        if isinstance(group, AssignedGroup):
+            await self._until_members_stored()
+        return result
 
     async def sync(self, name: str, caller: Caller, assignments: Mapping[str, bytes]) -> Synced:
-        """Return a member's assignment, once the leader's `assignments` are durable (K4)."""
+        """Return a classic member's assignment, once that is durable (K4)."""
         self._check_request(name)
         with self._response() as (future, respond):
-            with self._changing(name, self._classic(name)) as group:
-                group.sync(caller, assignments, respond, self._clock.monotonic_s())
+            with self._changing(name, self._group(name)) as group:
+                if isinstance(group, Group):
+                    group.sync(caller, assignments, respond, self._clock.monotonic_s())
+                else:
+                    respond(group.sync(caller, self._clock.monotonic_s()))
             result: Synced = await future
-            return result
+        if isinstance(group, AssignedGroup):
+            await self._until_members_stored()
+        return result
 
-    def heartbeat(self, name: str, caller: Caller) -> None:
+    async def heartbeat(self, name: str, caller: Caller, find: FindTopics) -> None:
         """Extend a classic member's session. Raises GroupError if it must join again."""
+        names = self.wanted_by(name, caller.member_id).topics
+        topics = await find(names) if names else None
         self._check_request(name)
-        self._classic(name).heartbeat(caller, self._clock.monotonic_s())
+        if isinstance(group := self._group(name), Group):
+            group.heartbeat(caller, self._clock.monotonic_s())
+            return
+        with self._changing(name, group):
+            group.classic_heartbeat(caller, topics, self._clock.monotonic_s())
 
     def leave(self, name: str, caller: Caller) -> None:
         """Remove a member from a group of either kind, and rebalance the group."""
         self._check_request(name)
         with self._changing(name, self._group(name)) as group:
             group.leave(caller, self._clock.monotonic_s())
-
-    def _classic(self, name: str, problem: Problem = Problem.UNKNOWN_MEMBER) -> Group:
-        if isinstance(group := self._group(name), AssignedGroup):
-            raise GroupError(problem)
-        return group
 
     # --- groups whose partitions the coordinator assigns
 
@@ -161,32 +182,82 @@ class Coordinator:
         member = self._store.members.get(name, {}).get(member_id)
         return Wanted() if member is None else member.wanted
 
-    async def beat(self, name: str, request: Heartbeat) -> Beat:
-        """Handle the heartbeat of a KIP-848 member, and return once its result is durable (K7)."""
+    async def beat(self, name: str, request: Heartbeat, find: FindTopics) -> Beat:
+        """Handle the heartbeat of a KIP-848 member, and return once its result is durable (K7).
+
+        A member that joins a classic group converts it, for which `find` must find all its topics.
+        """
         self._check_request(name, creates=True)
-        if isinstance(found := self._group(name), Group):
-            if not found.is_unused:
-                raise GroupError(Problem.OTHER_KIND)
-            found = self._assigned(name)
         if not request.member_id and request.epoch == JOINING:
             request = request._replace(member_id=self._new_id(request.client_id))
+        found = self._group(name)
+        if isinstance(found, Group) and request.epoch != JOINING:
+            raise GroupError(Problem.UNKNOWN_MEMBER)
+        if isinstance(found, Group):
+            found = await self._convert(name, request, find)
         with self._changing(name, found) as group:
             beat = group.heartbeat(request, self._clock.monotonic_s())
+        await self._until_members_stored()
+        return beat
+
+    async def _convert(self, name: str, request: Heartbeat, find: FindTopics) -> AssignedGroup:
+        """Convert a classic group for a member that joins it, unless that is refused (K9)."""
+        names = self._classic_topics(name)
+        topics = await find(names) if names else {}
+        self._check_request(name, creates=True)
+        if not self._classic_topics(name) <= names:
+            raise NotServing("the group's topics changed during its conversion; try again")
+        if isinstance(classic := self._group(name), AssignedGroup):
+            return classic
+        members, now_s = assigned_members(classic.record(), topics), self._clock.monotonic_s()
+        group = AssignedGroup(name, members, self._context.limits, self._store_member, now_s)
+        group.check_heartbeat(request)
+        if members:
+            self._store_member(GroupConverted(name, members))
+            classic.dissolve(now_s)
+        return group
+
+    def _classic_topics(self, name: str) -> set[str]:
+        """Return the topics of a classic group. Raises GroupError if it cannot be converted."""
+        if isinstance(group := self._group(name), AssignedGroup) or group.is_unused:
+            return set()
+        self._check_level(Problem.OTHER_KIND)
+        if (record := group.record()).members and record.protocol_type != CONSUMER:
+            raise GroupError(Problem.OTHER_KIND)
+        try:
+            return topics_of(record.members)
+        except GroupError:
+            raise GroupError(Problem.OTHER_KIND) from None
+
+    def _check_level(self, problem: Problem) -> None:
+        if self._context.level() < CONVERTED_GROUPS:
+            raise GroupError(problem)
+
+    def _converted_back(self, name: str, group: AssignedGroup) -> Group | AssignedGroup:
+        """Return the classic group that replaces a group of only classic members, if it can."""
+        if (record := classic_group(name, group.members.values())) is None:
+            return group
+        self._store_member(replace(record, time_ms=self._clock.wall_ms()))
+        return Group(record, self._context.limits, self._store_group, self._clock.monotonic_s())
+
+    async def _until_members_stored(self) -> None:
         if self._unconfirmed_records:
             await self._host.write_checkpoint()
-        return beat
 
     def _assigned(self, name: str) -> AssignedGroup:
         members, now_s = self._store.members.get(name, {}).values(), self._clock.monotonic_s()
         return AssignedGroup(name, members, self._context.limits, self._store_member, now_s)
 
-    def _store_member(self, record: MemberStored | MemberRemoved) -> None:
+    def _store_member(
+        self, record: GroupStored | GroupConverted | MemberStored | MemberRemoved
+    ) -> None:
         def written(_error: MagnetarError | None) -> None:
             self._unconfirmed_records -= 1
 
         self._unconfirmed_records += 1
         self._write([record], written)
-        if record.group not in self._store.members:  # the retention of its offsets begins
+        if isinstance(record, MemberRemoved) and record.group not in self._store.members:
+            # The retention of its offsets begins.
             self._write([GroupStored(record.group, CONSUMER, time_ms=self._clock.wall_ms())])
 
     # --- both kinds
@@ -218,16 +289,18 @@ class Coordinator:
 
     @contextmanager
     def _changing(self, name: str, group: AnyGroup) -> Iterator[AnyGroup]:
-        """Yield a group, and afterwards set its timer."""
+        """Yield a group. Afterwards, convert it back if that is due, and set its timer."""
         self._groups[name] = group
         try:
             yield group
         finally:
             if (timer := self._timers.pop(name, None)) is not None:
                 timer.cancel()
-            if group.is_unused:
+            after = self._converted_back(name, group) if isinstance(group, AssignedGroup) else group
+            self._groups[name] = after
+            if after.is_unused:
                 del self._groups[name]
-            elif (deadline_s := group.deadline_s) < math.inf:
+            elif (deadline_s := after.deadline_s) < math.inf:
                 wait_s = max(deadline_s - self._clock.monotonic_s(), 0.001)
                 loop = asyncio.get_running_loop()
                 self._timers[name] = loop.call_later(wait_s, self._advance, name)

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from broker.features.groups.api import (
+    CONSUMER,
     Caller,
     GroupDescription,
     GroupError,
@@ -25,6 +26,7 @@ from broker.features.groups.api import (
     Problem,
     Synced,
 )
+from broker.features.groups.consumer_protocol import topics_in
 from broker.features.groups.records import GroupStored
 from broker.settings import GroupLimits
 
@@ -86,6 +88,8 @@ class Group:
         self._delay_s = 0.0
         """Until when a new group waits for further members, or 0."""
         self._assigned_generation = stored.generation
+        if stored.members and not stored.leader:  # it was converted back to a classic group
+            self._rebalance(now_s)
 
     @property
     def is_unused(self) -> bool:
@@ -137,12 +141,7 @@ class Group:
 
     def _check_join(self, request: Join, known_id: str) -> None:
         info, limits = request.member, self._limits
-        if (
-            not limits.min_session_timeout_ms
-            <= info.session_timeout_ms
-            <= limits.max_session_timeout_ms
-        ):
-            raise GroupError(Problem.INVALID_SESSION_TIMEOUT)
+        check_session_timeout(info, limits)
         others = [one for one in self._infos if one.member_id != known_id]
         has_other_type = bool(others) and request.protocol_type != self._protocol_type
         if has_other_type or not request.protocol_type or not _shared_protocols([info, *others]):
@@ -170,7 +169,7 @@ class Group:
                 skipping = result._replace(skip_assignment=True)
                 following = result._replace(leader=old.member_id, members=())
                 result = skipping if request.can_skip_assignment else following
-            self._store(self._record(), partial(self._restarted, member, result))
+            self._store(self.record(), partial(self._restarted, member, result))
         elif (
             is_same
             and not is_restart
@@ -183,7 +182,9 @@ class Group:
     def _keeps_assignment(self, old: MemberInfo, request: Join) -> bool:
         """Compare only the topics, because a restart changes other parts of the metadata."""
         before, after = (one.protocols.get(self._protocol) for one in (old, request.member))
-        return after is not None and request.topics_in(before or b"") == request.topics_in(after)
+        return after is not None and (
+            self._protocol_type != CONSUMER or topics_in(before or b"") == topics_in(after)
+        )
 
     def _restarted(self, member: Member, result: Joined, now_s: float) -> None:
         if self._state is GroupState.STABLE and self._generation == result.generation:
@@ -239,7 +240,7 @@ class Group:
             self._generation += 1
             self._state, self._timeout_s = GroupState.EMPTY, math.inf
             self._protocol = self._leader = ""
-            self._store(self._record(), lambda _now_s: None)
+            self._store(self.record(), lambda _now_s: None)
 
     def _begin_generation(self, present: list[str], now_s: float) -> None:
         shared = _shared_protocols(self._infos)
@@ -271,7 +272,7 @@ class Group:
             self._assigned_generation = self._generation
             for key, one in self._members.items():
                 one.info = one.info._replace(assignment=assignments.get(key, b""))
-            self._store(self._record(), partial(self._assigned, self._generation))
+            self._store(self.record(), partial(self._assigned, self._generation))
 
     def _assigned(self, generation: int, now_s: float) -> None:
         if self._state is GroupState.COMPLETING and self._generation == generation:
@@ -282,7 +283,8 @@ class Group:
     def _send_assignment(self, member: Member, now_s: float) -> None:
         member.synced(Synced(self._protocol_type, self._protocol, member.info.assignment), now_s)
 
-    def _record(self) -> GroupStored:
+    def record(self) -> GroupStored:
+        """Return the current generation and members."""
         protocol = self._protocol_type, self._protocol
         return GroupStored(self._name, *protocol, self._generation, self._leader, 0, self._infos)
 
@@ -311,6 +313,12 @@ class Group:
             caller = caller._replace(member_id=self._instances.get(caller.instance_id, ""))
         self._remove(self._member(caller), Problem.UNKNOWN_MEMBER, now_s)
         self._rebalance(now_s)
+
+    def dissolve(self, now_s: float) -> None:
+        """Tell the waiting members to join again, because a converted group replaces this one."""
+        for one in self._members.values():
+            one.joined(GroupError(Problem.REBALANCING), now_s)
+            one.synced(GroupError(Problem.REBALANCING), now_s)
 
     def advance(self, now_s: float) -> None:
         """Remove the members that have timed out, and complete a rebalance that is due."""
@@ -343,6 +351,13 @@ class Group:
             raise GroupError(Problem.ILLEGAL_GENERATION)
         member.seen_s = now_s
         return member
+
+
+def check_session_timeout(member: MemberInfo, limits: GroupLimits) -> None:
+    """Raise GroupError unless a classic member's session timeout is within the limits."""
+    timeout_ms = member.session_timeout_ms
+    if not limits.min_session_timeout_ms <= timeout_ms <= limits.max_session_timeout_ms:
+        raise GroupError(Problem.INVALID_SESSION_TIMEOUT)
 
 
 def _shared_protocols(members: Iterable[MemberInfo]) -> set[str]:

@@ -1,4 +1,4 @@
-"""The state records of consumer groups. They need level `KAFKA_DATA`."""
+"""The state records of consumer groups. They need level `KAFKA_DATA`, unless they name another."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 
 from broker.features.groups.api import (
     AssignedMember,
+    ClassicProtocols,
     Commit,
     MemberInfo,
     Partition,
@@ -48,10 +49,21 @@ class GroupStored(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class MemberStored(FeatureRecord):
-    """A record of a member of a group whose partitions the coordinator assigns."""
+    """A record of a member of a group whose partitions the coordinator assigns.
+
+    That of a classic member needs level `CONVERTED_GROUPS`.
+    """
 
     group: str
     member: AssignedMember
+
+
+@dataclass(frozen=True, slots=True)
+class GroupConverted(FeatureRecord):
+    """A record that replaces all members of a classic group. It needs level `CONVERTED_GROUPS`."""
+
+    group: str
+    members: tuple[AssignedMember, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +100,13 @@ class OffsetsPending(FeatureRecord):
 
 
 GroupRecord = (
-    GroupStored | GroupDeleted | OffsetsCommitted | OffsetsMirrored | MemberStored | MemberRemoved
+    GroupStored
+    | GroupConverted
+    | GroupDeleted
+    | OffsetsCommitted
+    | OffsetsMirrored
+    | MemberStored
+    | MemberRemoved
 )
 _Record = GroupRecord | GroupPositioned | OffsetsPending
 
@@ -102,6 +120,8 @@ class _Kind(IntEnum):
     OFFSETS_MIRRORED = 70
     MEMBER_STORED = 71
     MEMBER_REMOVED = 72
+    CLASSIC_MEMBER_STORED = 73
+    GROUP_CONVERTED = 74
     OFFSETS_PENDING = 83
 
 
@@ -123,7 +143,13 @@ def _write(record: _Record) -> Writer:
         case OffsetsMirrored():
             return Writer(_Kind.OFFSETS_MIRRORED).values(record.time_ms)
         case MemberStored():
-            return _write_assigned(Writer(_Kind.MEMBER_STORED).values(record.group), record.member)
+            kind = _Kind.CLASSIC_MEMBER_STORED if record.member.classic else _Kind.MEMBER_STORED
+            return _write_assigned(Writer(kind).values(record.group), record.member)
+        case GroupConverted():
+            out = Writer(_Kind.GROUP_CONVERTED).values(record.group, len(record.members))
+            for member in record.members:
+                _write_assigned(out, member)
+            return out
         case MemberRemoved():
             return Writer(_Kind.MEMBER_REMOVED).values(record.group, record.member_id)
 
@@ -141,10 +167,15 @@ def _write_group(record: GroupStored) -> Writer:
     out.values(record.generation, record.leader, record.time_ms, len(record.members))
     for one in record.members:
         out.values(one.member_id, one.instance_id, one.client_id, one.host)
-        out.values(one.session_timeout_ms, one.rebalance_timeout_ms, len(one.protocols))
-        for name, metadata in one.protocols.items():
-            out.values(name, metadata)
-        out.values(one.assignment)
+        out.values(one.session_timeout_ms, one.rebalance_timeout_ms)
+        _write_protocols(out, one.protocols).values(one.assignment)
+    return out
+
+
+def _write_protocols(out: Writer, protocols: Mapping[str, bytes]) -> Writer:
+    out.values(len(protocols))
+    for name, metadata in protocols.items():
+        out.values(name, metadata)
     return out
 
 
@@ -159,6 +190,8 @@ def _write_assigned(out: Writer, member: AssignedMember) -> Writer:
         out.values(len(partitions))
         for partition in sorted(partitions):
             out.values(*partition)
+    if member.classic is not None:
+        _write_protocols(out.values(member.classic.session_timeout_ms), member.classic.protocols)
     return out
 
 
@@ -174,6 +207,15 @@ def _read_assigned(data: Reader) -> AssignedMember:
     )
 
 
+def _read_classic(data: Reader) -> AssignedMember:
+    member = _read_assigned(data)
+    return member._replace(classic=ClassicProtocols(data.number(), _read_protocols(data)))
+
+
+def _read_protocols(data: Reader) -> dict[str, bytes]:
+    return {data.text(): data.blob() for _ in range(data.number())}
+
+
 def _read_partitions(data: Reader) -> frozenset[Partition]:
     return frozenset((data.blob(), data.number()) for _ in range(data.number()))
 
@@ -185,8 +227,7 @@ def _read_group(data: Reader) -> GroupStored:
 
 def _read_member(data: Reader) -> MemberInfo:
     head = data.text(), data.text(), data.text(), data.text(), data.number(), data.number()
-    protocols = {data.text(): data.blob() for _ in range(data.number())}
-    return MemberInfo(*head, protocols, data.blob())
+    return MemberInfo(*head, _read_protocols(data), data.blob())
 
 
 def _read_commits(data: Reader) -> tuple[Commit, ...]:
@@ -210,6 +251,10 @@ _READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
     ),
     _Kind.OFFSETS_MIRRORED: lambda data: OffsetsMirrored(data.number()),
     _Kind.MEMBER_STORED: lambda data: MemberStored(data.text(), _read_assigned(data)),
+    _Kind.CLASSIC_MEMBER_STORED: lambda data: MemberStored(data.text(), _read_classic(data)),
+    _Kind.GROUP_CONVERTED: lambda data: GroupConverted(
+        data.text(), tuple(_read_classic(data) for _ in range(data.number()))
+    ),
     _Kind.MEMBER_REMOVED: lambda data: MemberRemoved(data.text(), data.text()),
 }
 FORMAT: Final = RecordFormat(_Record, _write, _READERS)

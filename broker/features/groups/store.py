@@ -7,6 +7,7 @@ from typing import Final
 
 from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit
 from broker.features.groups.records import (
+    GroupConverted,
     GroupDeleted,
     GroupRecord,
     GroupStored,
@@ -54,6 +55,11 @@ class GroupStore:
         match record:
             case GroupStored():
                 self.groups[record.group] = record
+                if record.members:  # K9: they replace the members of a converted group
+                    self.members.pop(record.group, None)
+            case GroupConverted():
+                self.groups.pop(record.group, None)
+                self.members[record.group] = {one.member_id: one for one in record.members}
             case GroupDeleted():
                 self.groups.pop(record.group, None)
             case MemberStored():

@@ -16,10 +16,10 @@ from broker.features.groups.api import (
     GroupError,
     Problem,
 )
+from broker.features.groups.consumer_protocol import topics_in
 from broker.features.groups.coordinator import MAX_METADATA_BYTES
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Code, code_of
-from broker.protocols.kafka.groups import topics_in
 from broker.protocols.kafka.messages import commits as wire
 from broker.protocols.kafka.messages.transactions import PartitionsResponse, TxnOffsetCommitRequest
 from tenants.acl_index import DELETE, DESCRIBE, READ

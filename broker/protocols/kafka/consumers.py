@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Final
 
 from broker.api.refusal import Refusal
@@ -17,6 +18,7 @@ from broker.features.groups.api import (
 )
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, described
+from broker.protocols.kafka.groups import find_topics
 from broker.protocols.kafka.messages import consumers as wire
 from magnetar.errors import InvalidArgument
 from tenants.acl_index import DESCRIBE
@@ -42,7 +44,8 @@ class Consumers:
         try:
             coordinator = await client.coordinator(request.group)
             before = coordinator.wanted_by(request.group, request.member_id)
-            beat = await coordinator.beat(request.group, await self._translated(request, before))
+            heartbeat = await self._translated(request, before)
+            beat = await coordinator.beat(request.group, heartbeat, partial(find_topics, client))
         except FAILURES as error:
             return wire.ConsumerGroupHeartbeatResponse(0, *described(error, GROUPS))
         interval_ms = int(client.broker.settings.groups.consumer_heartbeat_interval_s * 1000)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from contextlib import suppress
 from typing import Final
 
 from broker.features.groups.api import (
@@ -13,12 +15,13 @@ from broker.features.groups.api import (
     Join,
     MemberInfo,
     Problem,
+    SubscribedTopic,
+    Topics,
 )
 from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.codec import Reader, decode
 from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, code_of
 from broker.protocols.kafka.messages import groups as wire
-from magnetar.errors import InvalidFrame
+from magnetar.errors import InvalidTopicName, TopicNotFound
 from tenants.acl_index import DELETE, DESCRIBE
 
 CLASSIC: Final = "classic"
@@ -26,12 +29,14 @@ ID_FIRST_VERSION: Final = 4
 SKIP_ASSIGNMENT_VERSION: Final = 9
 
 
-def topics_in(metadata: bytes) -> set[str] | None:
-    """Return the topics of a consumer's metadata, or None if they cannot be decoded."""
-    try:
-        return {*decode(wire.Subscription, 0, False, Reader(metadata)).topics}
-    except InvalidFrame:
-        return None
+async def find_topics(client: Client, names: Collection[str]) -> Topics:
+    """Return those of the topics that exist, whether or not the client may describe them."""
+    found = {}
+    for name in sorted(names):
+        with suppress(TopicNotFound, InvalidTopicName):
+            topic = await client.describe_authorized(client.name_of(name))
+            found[client.topic_id(topic)] = SubscribedTopic(name, len(topic.indexes))
+    return found
 
 
 class Groups:
@@ -59,10 +64,9 @@ class Groups:
             gets_id_first=header.version >= ID_FIRST_VERSION,
             can_skip_assignment=header.version >= SKIP_ASSIGNMENT_VERSION,
         )
-        if request.protocol_type == CONSUMER:
-            join = join._replace(topics_in=topics_in)
         try:
-            joined = await (await client.coordinator(request.group)).join(request.group, join)
+            coordinator = await client.coordinator(request.group)
+            joined = await coordinator.join(request.group, join, self._permitted_topics)
         except FAILURES as error:
             new_id = error.member_id if isinstance(error, GroupError) else ""
             return wire.JoinGroupResponse(
@@ -83,6 +87,10 @@ class Groups:
             ],
         )
 
+    async def _permitted_topics(self, names: Collection[str]) -> Topics:
+        refused = await self._client.refused(names, DESCRIBE)
+        return await find_topics(self._client, {*names} - refused)
+
     async def sync(self, request: wire.SyncGroupRequest) -> wire.SyncGroupResponse:
         """Take the leader's assignments, and return the caller's own."""
         caller = Caller(request.member_id, request.instance_id or "", request.generation)
@@ -98,7 +106,8 @@ class Groups:
         """Keep a member in its group. An error code tells it to join again."""
         caller = Caller(request.member_id, request.instance_id or "", request.generation)
         try:
-            (await self._client.coordinator(request.group)).heartbeat(request.group, caller)
+            coordinator = await self._client.coordinator(request.group)
+            await coordinator.heartbeat(request.group, caller, self._permitted_topics)
         except FAILURES as error:
             return wire.HeartbeatResponse(error=code_of(error, GROUPS))
         return wire.HeartbeatResponse()

@@ -184,11 +184,3 @@ class DeletedGroup:
 class DeleteGroupsResponse:
     throttle_ms: Int32 = 0
     groups: Sequence[DeletedGroup] = ()
-
-
-@dataclass(slots=True)
-class Subscription:
-    """The start of a member's metadata, if the protocol type is "consumer"."""
-
-    version: Int16 = 0
-    topics: Sequence[str] = ()

@@ -133,6 +133,37 @@ def test_members_share_the_partitions_and_take_over(settings, topic, more):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize(
+    ("assignor", "is_static"), [("range", True), ("cooperative-sticky", False)]
+)
+def test_a_group_rolls_to_the_consumer_protocol_and_back(
+    settings, admin, topic, assignor, is_static
+):
+    classic = {"partition.assignment.strategy": assignor, "heartbeat.interval.ms": 100}
+    members = {}
+
+    def is_settled() -> bool:
+        assert [one.poll(0.05) for one in members.values()] == [None, None]
+        owned = [[x.partition for x in one.assignment()] for one in members.values()]
+        assert not {*owned[0]} & {*owned[1]}
+        return [*map(len, owned)] == [2, 2]
+
+    with ExitStack() as stack:
+        for more, kind in (
+            (classic, "CLASSIC"),
+            ({"group.protocol": "consumer"}, "CONSUMER"),
+            (classic, "CLASSIC"),
+        ):
+            for name in "ab":
+                if name in members:
+                    members[name].close()
+                static = {"group.instance.id": name} if is_static else {}
+                members[name] = stack.enter_context(consumer(settings, topic, **more, **static))
+                if len(members) == 2:
+                    until(is_settled)
+            assert admin.describe_consumer_groups([topic])[topic].result(WAIT_S).type.name == kind
+
+
 def test_a_static_member_restarts_without_a_rebalance(settings, topic):
     quick = {"heartbeat.interval.ms": 100}
     with ExitStack() as stack:

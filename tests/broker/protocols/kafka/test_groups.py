@@ -91,8 +91,8 @@ async def test_an_assigned_group_follows_new_partitions_and_matching_topics(raw,
     assert sorted(one.indexes for one in beat.assignment.topics) == [[0, 1], [0, 1, 2]]
 
 
-async def test_a_group_changes_its_protocol_only_while_it_is_empty(raw):
-    member = await raw.join_alone("g")
+async def test_a_group_that_cannot_be_converted_changes_its_protocol_once_it_is_empty(raw):
+    member = await raw.join_alone("g")  # its assignment is not a consumer's
     await raw.commit("g", "t", 4, *member)
     assert (await raw.call(joining(topics=["t"]))).error == Code.GROUP_ID_NOT_FOUND
     await raw.call(groups.LeaveGroupRequest("g", member[1]), 2)

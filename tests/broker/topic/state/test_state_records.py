@@ -9,7 +9,14 @@ import pytest
 from broker.api.requests import SubscriptionKind
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.features.groups import records as groups
-from broker.features.groups.api import AssignedMember, Commit, MemberInfo, SubscribedTopic, Wanted
+from broker.features.groups.api import (
+    AssignedMember,
+    ClassicProtocols,
+    Commit,
+    MemberInfo,
+    SubscribedTopic,
+    Wanted,
+)
 from broker.features.mqtt import records as mqtt
 from broker.features.mqtt.store import MqttStore
 from broker.features.queues.records import LeasesChanged, QueueSet
@@ -82,6 +89,14 @@ MQTT_CHANGES = [
     mqtt.Ended(1),
     mqtt.Retained("a", 8, b"message", 2**41),
 ]
+_CLASSIC_MEMBER = AssignedMember(
+    *("m", "i", "c", "/h", 9, 4, 3),
+    Wanted(("t",)),
+    {b"id": SubscribedTopic("t", 3)},
+    frozenset({(b"id", 0)}),
+    frozenset({(b"id", 1)}),
+    ClassicProtocols(300, {"range": b"\xff", "sticky": b""}),
+)
 RECORDS: dict[str, StateRecord] = {
     "exchange_changed": Change(Exchange("é", "topic", True, False, True, b"\x01aV")),
     "queue_changed": Change(QUEUE, is_removal=True),
@@ -224,6 +239,8 @@ RECORDS: dict[str, StateRecord] = {
             frozenset({(b"id", 1)}),
         ),
     ),
+    "classic_member_stored": groups.MemberStored("g", _CLASSIC_MEMBER),
+    "group_converted": groups.GroupConverted("g", (_CLASSIC_MEMBER,)),
     "member_removed": groups.MemberRemoved("g", "m"),
 }
 
