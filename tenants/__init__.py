@@ -5,6 +5,7 @@ Policies are validated before they are stored, and again when they are read.
 Modules, in reading order:
 
 - `policies`: the table of policies, with their defaults and limits
+- `kafka_replicas`: what Kafka's replication factor and `min.insync.replicas` mean for the quorums
 - `resolver`: combines cluster, namespace and topic policies into a topic's effective policies
 - `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies

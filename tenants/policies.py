@@ -32,6 +32,7 @@ UNLIMITED: Final = -1
 
 INT64_MAX: Final = 2**63 - 1
 MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
+MAX_COPIES: Final = 32
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -224,16 +225,18 @@ class TopicPolicies:
         3,
         "Bookies over which a ledger is striped; fewer if fewer are writable.",
         minimum=1,
-        maximum=32,
+        maximum=MAX_COPIES,
         local=True,
     )
-    write_quorum: int = _setting(3, "Copies of every entry.", minimum=1, maximum=32, local=True)
+    write_quorum: int = _setting(
+        3, "Copies of every entry.", minimum=1, maximum=MAX_COPIES, local=True
+    )
     ack_quorum: int = _setting(
         2,
         "Copies that must be durable before a publish is acknowledged; never lowered"
         " automatically.",
         minimum=1,
-        maximum=32,
+        maximum=MAX_COPIES,
         local=True,
     )
     retention_minutes: int = _setting(
@@ -499,6 +502,13 @@ class TopicPolicies:
         False,
         "Whether the headers `magnetar.deliver_at_ms` and `magnetar.delay_ms` delay the records of"
         " Kafka's producers.",
+    )
+    kafka_replication_factor: int = _setting(
+        0,
+        "The replication factor that Kafka's clients see; 0 means `write_quorum`. Their tools set"
+        " it, and raise `write_quorum` to match.",
+        minimum=0,
+        maximum=MAX_COPIES,
     )
     kafka_configs: str = _setting(
         "",

@@ -97,14 +97,16 @@ class Required(NamedTuple):
 
 def _required(operation: str, resource: Resource) -> Iterator[Required]:
     rule = ACL_RULES.get(operation)
-    if rule is None or (operation in _NAMESPACE_ITSELF and not resource.topic):
+    if rule is None:
         return
     wanted = resource.acl_operation or rule.topic
-    if resource.group is not None:
+    if resource.is_kafka_cluster:
+        yield Required(CLUSTER, wanted, CLUSTER_NAME)
+    elif resource.group is not None:
         yield Required(GROUP, wanted, resource.group)
     elif resource.transactional_id is not None:
         yield Required(TRANSACTIONAL_ID, wanted, resource.transactional_id)
-    else:
+    elif resource.topic or operation not in _NAMESPACE_ITSELF:
         yield Required(TOPIC, wanted, resource.topic.rpartition("/")[2] or None)
         is_reader = operation == "topics.consume" and not resource.subscription
         if rule.group and not is_reader and not resource.is_fixed_subscription:

@@ -188,6 +188,8 @@ class Resource:
     """The ACL operation that this request requires, if it is not the one of `ACL_RULES`."""
     is_mqtt_filter: bool = field(default=False, kw_only=True)
     """Whether `topic` stands for an MQTT topic filter. Only then does a grant on one apply."""
+    is_kafka_cluster: bool = field(default=False, kw_only=True)
+    """Whether the ACLs on the cluster apply, instead of those on the namespace's topics."""
 
     @classmethod
     def of(cls, name: TopicName, subscription: str = "", *, is_fixed: bool = False) -> Self:
@@ -201,6 +203,10 @@ class Resource:
     def with_transactional_id(self, name: str) -> Self:
         """Return a transactional id of this namespace. For grants, it is the whole namespace."""
         return type(self)(self.tenant, self.namespace, transactional_id=name)
+
+    def as_kafka_cluster(self) -> Self:
+        """Return this namespace as the cluster that ACLs name. For grants, it is the namespace."""
+        return type(self)(self.tenant, self.namespace, is_kafka_cluster=True)
 
     def requiring(self, acl_operation: str) -> Self:
         """Return this resource for a request that requires another ACL operation than usual."""

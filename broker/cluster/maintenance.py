@@ -24,6 +24,7 @@ from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore, SessionState
+from tenants.kafka_replicas import effective_ack_quorum
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 
@@ -217,7 +218,7 @@ class Maintenance:
 def log_policy(policies: TopicPolicies) -> LogPolicy:
     """Return the part of a topic's policies that applies to its log."""
     return LogPolicy(
-        Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum),
+        Quorums(policies.ensemble_size, policies.write_quorum, effective_ack_quorum(policies)),
         policies.max_ledger_bytes,
         policies.max_ledger_entries,
         policies.max_ledger_age_ms,

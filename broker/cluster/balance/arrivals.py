@@ -23,6 +23,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotFound, ResourceIn
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.topics import TopicRepository
+from tenants.kafka_replicas import effective_ack_quorum
 from tenants.resolver import PolicyResolver
 
 KEPT_S: Final = 30.0
@@ -90,7 +91,9 @@ class Arrivals:
 
     async def _prepare(self, name: str) -> tuple[Grant, WarmStart]:
         policies = await self._resolver.resolve(TopicName.parse(name))
-        quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
+        quorums = Quorums(
+            policies.ensemble_size, policies.write_quorum, effective_ack_quorum(policies)
+        )
         record, version = await self._topics.get(name)
         grant = Grant(record.owner.epoch + 1 if record.owner else 1, record, version)
         warm = WarmStart(grant)

@@ -13,11 +13,13 @@ from broker.features.groups.api import AssignedDescription, GroupDescription
 from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups
 from broker.topic.fetching.fetcher import Fetcher
-from magnetar.errors import TopicNotFound
+from broker.topic.publishing.strict_producers import StrictProducer, describe_producers
+from magnetar.errors import NotOwner, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.levels import KAFKA_DATA
-from tenants.acl_index import DESCRIBE
+from metadata.topics import TopicRecord
+from tenants.acl_index import DESCRIBE, READ
 
 
 class OffsetRequests:
@@ -91,6 +93,36 @@ class OffsetRequests:
         await self._authorize(principal, operation, Resource.of(name).requiring(acl_operation))
         return (await self._leaders.open(name)).open_fetcher()
 
+    async def producers(
+        self, principal: Principal, name: TopicName, index: int, name_prefix: str
+    ) -> list[StrictProducer]:
+        """Describe the idempotent producers of a partition, whose leader must be this broker."""
+        await self._authorize(principal, LOOKUP, Resource.of(name).requiring(READ))
+        topic = await self._leaders.open((await self._leaders.describe(name)).partition(index))
+        found = await describe_producers(topic.log, topic.state.sources, name_prefix)
+        topic.refuse_if_closing()
+        return found
+
+    async def size_bytes(self, topic: TopicDescription, index: int) -> int:
+        """Return the size of one copy of a partition. Raises NotOwner unless it is led here.
+
+        The partition is loaded only if its last owner did not record the size.
+        """
+        name = topic.partition(index)
+        if not await self._leaders.is_here(name):
+            raise NotOwner(f"this broker is not the leader of {name.full}")
+        if self._context.locator.registry.get(name.full) is None:
+            try:
+                record = await self._context.catalog.existing(name)
+            except TopicNotFound:  # a partition is created on first use
+                return 0
+            if not isinstance(record, TopicRecord) or not (record.owner or record.ledgers):
+                return 0
+            if record.unloaded is not None:
+                return record.unloaded.size_bytes + _compacted_bytes(record)
+        log = (await self._leaders.open(name)).log.managed
+        return log.size_bytes + _compacted_bytes(log.record)
+
     # --- consumer groups
 
     async def find_coordinator(
@@ -134,3 +166,7 @@ class OffsetRequests:
 
 def _topic(namespace: Resource, local: str) -> TopicName:
     return TopicName(True, namespace.tenant, namespace.namespace, local)
+
+
+def _compacted_bytes(record: TopicRecord) -> int:
+    return 0 if record.compaction.run is None else record.compaction.run.size_bytes

@@ -20,10 +20,14 @@ The sessions:
 - `idle_timer`: times the waits of a connection.
 - `client`: what the sessions of a connection share: its namespace and credentials.
 - `login`: SASL.
+- `rights`: checks rights on the cluster, and reports authorized operations.
+- `replicas`: checks, stores and reports replication factors.
 - `cluster`: describes brokers, topics and leaders.
 - `produce`, `fetch`: write and read records.
 - `topics`: creates, changes and deletes topics.
-- `maintenance`: answers tools that ask about replicas.
+- `maintenance`: elections of leaders, and reassignments.
+- `inspection`: describes producers and log directories, and lists what has configs.
+- `quotas`: maps client quotas to the rates of the tenant.
 - `acls`: describes, creates and deletes ACLs.
 - `groups`, `consumers`: the members of classic groups, and of those that the coordinator assigns.
 - `commits`: the offsets of groups.

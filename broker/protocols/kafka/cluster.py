@@ -8,12 +8,15 @@ from functools import partial
 from hashlib import blake2b
 from typing import Final
 
+from broker.access.rules import Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.protocols.kafka import errors
 from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
+from broker.protocols.kafka.codec import NOT_PROVIDED
 from broker.protocols.kafka.errors import FAILURES, Code, code_of, described
+from broker.protocols.kafka.messages import cluster as wire
 from broker.protocols.kafka.messages.cluster import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
@@ -24,12 +27,19 @@ from broker.protocols.kafka.messages.cluster import (
     PartitionMetadata,
     TopicMetadata,
 )
+from broker.protocols.kafka.replicas import replicas_of
+from broker.protocols.kafka.rights import authorized_operations, cluster_operations
 from broker.protocols.kafka.topics import create_on_first_use
 from magnetar.errors import ConnectionFailed, ResourceExists, TopicNotFound
 from metadata.brokers import KAFKA, BrokerRegistration, listener_key
+from tenants.kafka_replicas import replication_factor
 
 NODE_IDS: Final = 1_000_000
 GROUP_KEY, TRANSACTION_KEY = 0, 1
+BROKERS, CONTROLLERS = 1, 2
+"""The types of endpoints."""
+MAX_PAGE: Final = 2_000
+"""The most partitions in a response to DescribeTopicPartitions."""
 
 
 def nodes_of(brokers: Iterable[BrokerRegistration], listener: str) -> dict[str, Node]:
@@ -52,7 +62,7 @@ def nodes_of(brokers: Iterable[BrokerRegistration], listener: str) -> dict[str, 
 
 
 class Cluster:
-    """Handles Metadata and FindCoordinator."""
+    """Handles Metadata, DescribeCluster, DescribeTopicPartitions and FindCoordinator."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -75,26 +85,102 @@ class Cluster:
                 results += [
                     TopicMetadata(Code.UNKNOWN_TOPIC_ID, "", x) for x in ids if x not in known
                 ]
-        partitions = [(topic, index) for topic in found for index in topic.indexes]
+        results += await self._described({one: one.indexes for one in found})
+        nodes, controller = self._nodes()
+        response = MetadataResponse(0, nodes, client.context.cluster_id, controller, results)
+        if request.with_topic_operations:
+            await self._add_operations(results)
+        if request.with_cluster_operations:
+            response.operations = await cluster_operations(client)
+        return response
+
+    async def describe_cluster(
+        self, request: wire.DescribeClusterRequest
+    ) -> wire.DescribeClusterResponse:
+        client = self._client
+        client.requests.check_serving()
+        if (kind := request.endpoint_type) != BROKERS:
+            code = Code.UNSUPPORTED_ENDPOINT_TYPE
+            return wire.DescribeClusterResponse(
+                error=Code.MISMATCHED_ENDPOINT_TYPE if kind == CONTROLLERS else code,
+                message=f"unsupported endpoint type {kind}; use {BROKERS}, the type of brokers",
+            )
+        nodes, controller = self._nodes()
+        return wire.DescribeClusterResponse(
+            cluster_id=client.context.cluster_id,
+            controller=controller,
+            brokers=[wire.ClusterNode(one.node_id, one.host, one.port) for one in nodes],
+            operations=await cluster_operations(client)
+            if request.with_operations
+            else NOT_PROVIDED,
+        )
+
+    async def describe_partitions(
+        self, request: wire.DescribeTopicPartitionsRequest
+    ) -> wire.DescribeTopicPartitionsResponse:
+        """Describe one page of the partitions of some or all topics, in the order of the names."""
+        client, cursor = self._client, request.cursor or wire.Cursor()
+        client.requests.check_serving()
+        names = {one.name for one in request.topics}
+        if cursor.index < 0 or (request.cursor and names and cursor.name not in names):
+            return wire.DescribeTopicPartitionsResponse(
+                topics=[wire.DescribedTopic(Code.INVALID_REQUEST, x.name) for x in request.topics]
+            )
+        if names:
+            found, results = await self._by_name([x for x in names if x >= cursor.name], False)
+        else:
+            found = [one for one in await client.describe_all() if one.name.local >= cursor.name]
+            results = []
+        page, following = _page(found, cursor, min(max(request.max_partitions, 1), MAX_PAGE))
+        if following is not None:
+            results = [one for one in results if (one.name or "") < following.name]
+        results += await self._described(page)
+        await self._add_operations(results)
+        topics = [
+            wire.DescribedTopic(
+                x.error,
+                x.name,
+                x.topic_id,
+                x.is_internal,
+                [*map(_without_error, x.partitions)],
+                x.operations,
+            )
+            for x in sorted(results, key=lambda one: one.name or "")
+        ]
+        return wire.DescribeTopicPartitionsResponse(0, topics, following)
+
+    def _nodes(self) -> tuple[list[Node], int]:
+        """Return the nodes, and the id of the one to which clients send admin requests."""
+        brokers = self._client.broker.directory.all()
+        nodes = nodes_of(brokers, self._client.listener)
+        staying = (one.broker_id for one in sorted(brokers, key=lambda one: one.draining))
+        return [*nodes.values()], next((nodes[one].node_id for one in staying if one in nodes), -1)
+
+    async def _described(self, wanted: dict[TopicDescription, range]) -> list[TopicMetadata]:
+        """Describe these partitions of each topic."""
+        client = self._client
+        policies = await concurrently(wanted, lambda x: client.broker.resolver.resolve(x.name))
+        partitions = [(topic, index) for topic, indexes in wanted.items() for index in indexes]
         leaders = await concurrently(
             partitions, lambda key: client.requests.leader_of(*key), DESCRIBE_TIMEOUT_S
         )
-        brokers = client.broker.directory.all()
-        nodes = nodes_of(brokers, client.listener)
-        internal = await client.broker.internal_topics.among(one.name.full for one in found)
-        for topic in found:
-            described_partitions = [
-                _partition(index, leaders[topic, index], nodes) for index in topic.indexes
-            ]
+        nodes = nodes_of(client.broker.directory.all(), client.listener)
+        node_ids = [one.node_id for one in nodes.values()]
+        internal = await client.broker.internal_topics.among(one.name.full for one in wanted)
+        results = []
+        for topic, indexes in wanted.items():
+            # Clients need the leaders even while the policies cannot be read.
+            factor = 1 if isinstance(own := policies[topic], Exception) else replication_factor(own)
+            listed = [_partition(x, leaders[topic, x], nodes, node_ids, factor) for x in indexes]
             name, topic_id = topic.name.local, client.topic_id(topic)
-            results.append(
-                TopicMetadata(0, name, topic_id, topic.name.full in internal, described_partitions)
-            )
-        staying = (one.broker_id for one in sorted(brokers, key=lambda one: one.draining))
-        controller = next((nodes[one].node_id for one in staying if one in nodes), -1)
-        return MetadataResponse(
-            0, [*nodes.values()], client.context.cluster_id, controller, results
-        )
+            results.append(TopicMetadata(0, name, topic_id, topic.name.full in internal, listed))
+        return results
+
+    async def _add_operations(self, topics: Iterable[TopicMetadata]) -> None:
+        for one in topics:
+            if one.name and one.error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION):
+                resource = Resource.of(self._client.name_of(one.name))
+                one.operations = await authorized_operations(self._client, resource)
 
     async def _by_name(
         self, names: list[str], may_create: bool
@@ -150,11 +236,39 @@ class Cluster:
         return FoundCoordinator(key, node.node_id, node.host, node.port)
 
 
+def _page(
+    topics: Iterable[TopicDescription], cursor: wire.Cursor, max_partitions: int
+) -> tuple[dict[TopicDescription, range], wire.Cursor | None]:
+    """Return the partitions that follow a cursor, and the cursor of the next page."""
+    page: dict[TopicDescription, range] = {}
+    for topic in sorted(topics, key=lambda one: one.name.local):
+        name = topic.name.local
+        indexes = topic.indexes[cursor.index if name == cursor.name else 0 :]
+        if max_partitions:
+            page[topic] = indexes[:max_partitions]
+        if len(indexes) > max_partitions:
+            return page, wire.Cursor(name, indexes[max_partitions])
+        max_partitions -= len(indexes)
+    return page, None
+
+
 def _partition(
-    index: int, leader: BrokerRegistration | Exception | None, nodes: dict[str, Node]
+    index: int,
+    leader: BrokerRegistration | Exception | None,
+    nodes: dict[str, Node],
+    node_ids: list[int],
+    factor: int,
 ) -> PartitionMetadata:
     """Describe a partition. It has no leader epoch, because a confirmed entry is never removed."""
     if not isinstance(leader, BrokerRegistration) or leader.broker_id not in nodes:
-        return PartitionMetadata(Code.LEADER_NOT_AVAILABLE, index)
-    node_id = nodes[leader.broker_id].node_id
-    return PartitionMetadata(Code.NONE, index, node_id, -1, (node_id,), (node_id,))
+        replicas = replicas_of(node_ids[0], node_ids, factor) if node_ids else []
+        return PartitionMetadata(Code.LEADER_NOT_AVAILABLE, index, replicas=replicas)
+    replicas = replicas_of(node_id := nodes[leader.broker_id].node_id, node_ids, factor)
+    return PartitionMetadata(Code.NONE, index, node_id, -1, replicas, replicas)
+
+
+def _without_error(one: PartitionMetadata) -> wire.DescribedPartition:
+    """Convert a partition for DescribeTopicPartitions, in which a missing leader is no error."""
+    return wire.DescribedPartition(
+        Code.NONE, one.index, one.leader, one.leader_epoch, one.replicas, one.in_sync_replicas
+    )

@@ -18,6 +18,7 @@ from broker.protocols.kafka.errors import Code
 from magnetar.abridge import quoted
 from tenants.kafka_cleanup import CLEANUP_POLICY as CLEANUP_POLICY
 from tenants.kafka_cleanup import DELETES_COMPACTED, LAG_POLICIES, cleanup_policies, stored_configs
+from tenants.kafka_replicas import replication_factor
 from tenants.policies import (
     INT64_MAX,
     MINUTE_MS,
@@ -283,7 +284,7 @@ def broker_configs(policies: TopicPolicies) -> dict[str, str]:
     topic = all_configs(policies)
     return {
         "auto.create.topics.enable": str(policies.auto_create_topics).lower(),
-        "default.replication.factor": "1",
+        "default.replication.factor": str(replication_factor(policies)),
         "log.cleanup.policy": topic[CLEANUP_POLICY],
         "log.message.timestamp.type": topic["message.timestamp.type"],
         "message.max.bytes": topic["max.message.bytes"],

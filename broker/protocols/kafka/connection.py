@@ -20,24 +20,28 @@ from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.fetch import Fetches
 from broker.protocols.kafka.groups import Groups
 from broker.protocols.kafka.idle_timer import IdleTimer
+from broker.protocols.kafka.inspection import Inspection
 from broker.protocols.kafka.login import Login
-from broker.protocols.kafka.maintenance import elect_leaders, list_reassignments
+from broker.protocols.kafka.maintenance import Maintenance
 from broker.protocols.kafka.messages import (
     acls,
     cluster,
     commits,
     consumers,
     groups,
+    inspection,
     maintenance,
+    quotas,
     records,
     topics,
     users,
 )
 from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Pending, Producers
+from broker.protocols.kafka.quotas import Quotas
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
-from broker.protocols.kafka.users import Users, describe_quotas
+from broker.protocols.kafka.users import Users
 from broker.protocols.tcp_port import (
     OpenConnection,
     ReadBuffer,
@@ -278,11 +282,14 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
     brokers, fetches, administration = Cluster(client), Fetches(client), Topics(client)
     members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
     transactions, credentials = Transactions(client), Users(client)
+    replicas, inspector, rates = Maintenance(client), Inspection(client), Quotas(client)
     return {
         cluster.ApiVersionsRequest: partial(_api_versions, client),
         cluster.SaslHandshakeRequest: login.handshake,
         cluster.SaslAuthenticateRequest: login.authenticate,
         cluster.MetadataRequest: brokers.metadata,
+        cluster.DescribeClusterRequest: brokers.describe_cluster,
+        cluster.DescribeTopicPartitionsRequest: brokers.describe_partitions,
         cluster.FindCoordinatorRequest: brokers.find_coordinator,
         records.InitProducerIdRequest: transactions.init_producer_id,
         records.ProduceRequest: producers.produce,
@@ -295,8 +302,12 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
         topics.DescribeConfigsRequest: administration.describe_configs,
         topics.AlterConfigsRequest: administration.alter_configs,
         topics.IncrementalAlterConfigsRequest: administration.alter_incrementally,
-        maintenance.ElectLeadersRequest: partial(elect_leaders, client),
-        maintenance.ListPartitionReassignmentsRequest: list_reassignments,
+        maintenance.ElectLeadersRequest: replicas.elect_leaders,
+        maintenance.ListPartitionReassignmentsRequest: replicas.list_reassignments,
+        maintenance.AlterPartitionReassignmentsRequest: replicas.reassign,
+        inspection.DescribeProducersRequest: inspector.describe_producers,
+        inspection.DescribeLogDirsRequest: inspector.describe_log_dirs,
+        inspection.ListConfigResourcesRequest: inspector.list_config_resources,
         acls.DescribeAclsRequest: Acls(client).describe,
         acls.CreateAclsRequest: Acls(client).create,
         acls.DeleteAclsRequest: Acls(client).delete,
@@ -312,7 +323,8 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
         commits.OffsetCommitRequest: offsets.commit,
         commits.OffsetFetchRequest: offsets.fetch,
         commits.OffsetDeleteRequest: offsets.delete,
-        users.DescribeClientQuotasRequest: describe_quotas,
+        quotas.DescribeClientQuotasRequest: rates.describe,
+        quotas.AlterClientQuotasRequest: rates.alter,
         users.DescribeUserScramCredentialsRequest: credentials.describe,
         users.AlterUserScramCredentialsRequest: credentials.alter,
         txn.AddPartitionsToTxnRequest: transactions.add_partitions,

@@ -31,7 +31,7 @@ from broker.protocols.kafka.messages.records import (
 )
 from broker.protocols.kafka.outbound import batch_of, marker_at
 from broker.topic.fetching.fetcher import Fetcher
-from magnetar.errors import InvalidFrame
+from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from tenants.acl_index import DESCRIBE
 
@@ -39,7 +39,18 @@ MAX_WAIT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
 MAX_READ_BYTES: Final = 4 << 20
 """The most that one partition gets in a response, beyond its first batch."""
-LATEST, EARLIEST = -1, -2
+LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LAST_TIERED, FIRST_PENDING_UPLOAD = range(
+    -1, -7, -1
+)
+_FIRST_VERSIONS: Final = {
+    LATEST: 1,
+    EARLIEST: 1,
+    MAX_TIMESTAMP: 7,
+    EARLIEST_LOCAL: 8,
+    LAST_TIERED: 9,
+    FIRST_PENDING_UPLOAD: 11,
+}
+"""The version of ListOffsets that introduced each special timestamp."""
 READ_COMMITTED: Final = 1
 
 Key = tuple[str, int]
@@ -266,9 +277,10 @@ class Fetches:
         }
         fetchers = await self._open(times_ms, DESCRIBE)
         committed = request.isolation_level == READ_COMMITTED
+        version = self._client.header.version
         found = await concurrently(
             times_ms,
-            lambda key: _listed(key[1], fetchers[key], times_ms[key], committed),
+            lambda key: _listed(key[1], fetchers[key], times_ms[key], committed, version),
             READ_TIMEOUT_S,
         )
 
@@ -320,15 +332,21 @@ class Fetches:
 
 
 async def _listed(
-    index: int, fetcher: Fetcher | Exception, time_ms: int, committed: bool
+    index: int, fetcher: Fetcher | Exception, time_ms: int, committed: bool, version: int
 ) -> ListedPartition:
+    is_unknown = time_ms < 0 and version < _FIRST_VERSIONS.get(time_ms, math.inf)
+    if is_unknown and not isinstance(fetcher, Unauthorized):
+        raise Refusal(Code.UNSUPPORTED_VERSION, f"unsupported special timestamp {time_ms}")
     if isinstance(fetcher, Exception):
         raise fetcher
     if time_ms == LATEST:
         return ListedPartition(index, offset=fetcher.readable_end(committed))
-    if time_ms == EARLIEST:
+    if time_ms in (EARLIEST, EARLIEST_LOCAL):
         return ListedPartition(index, offset=await fetcher.start_offset())
-    if time_ms < 0:
-        raise Refusal(Code.UNSUPPORTED_VERSION, f"unsupported special timestamp {time_ms}")
-    offset, found_ms = await fetcher.find_time(time_ms, committed) or (-1, -1)
-    return ListedPartition(index, timestamp_ms=found_ms, offset=offset)
+    if time_ms == MAX_TIMESTAMP:
+        found = await fetcher.find_max_time()
+    else:  # no record is in tiered storage, or waits for it
+        found = await fetcher.find_time(time_ms, committed) if time_ms >= 0 else None
+    if found is None or found[0] >= fetcher.readable_end(committed):
+        return ListedPartition(index)
+    return ListedPartition(index, offset=found[0], timestamp_ms=found[1])

@@ -9,7 +9,7 @@ from typing import Final
 from broker.access.rules import LOOKUP, Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
-from broker.protocols.kafka import configs
+from broker.protocols.kafka import configs, replicas
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.configs import Configs
 from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
@@ -20,6 +20,7 @@ from magnetar.errors import ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
 from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE_CONFIGS
+from tenants.kafka_replicas import replication_factor
 from tenants.policies import TopicPolicies
 
 TOPIC, BROKER = 2, 4
@@ -58,6 +59,7 @@ async def _create(
     partitions: int,
     given: Configs,
     *,
+    factor: int = 0,
     only_check: bool = False,
 ) -> None:
     """Create a partitioned topic, because a plain one could not grow."""
@@ -65,6 +67,7 @@ async def _create(
     has_retention = not configs.RETENTION_POLICIES.isdisjoint(await api.policies.of_topic(name))
     if not (has_retention or await _inherits_retention(client, name)):
         changes.setdefault("retention_minutes", configs.DEFAULT_RETENTION_MINUTES)
+    changes |= await replicas.changes_for_factor(api, factor, await _policies(api, name))
     await api.tenants.check_topic_policies(changes)
     if not only_check:
         await api.topics.topics.create(name.full, partitions)
@@ -96,20 +99,22 @@ class Topics:
         partitions, given = len(topic.replicas) or topic.partitions, _given(topic.configs)
         if partitions != UNSPECIFIED:
             _check_partitions(partitions, 0)
-        if topic.replication_factor < 1 and topic.replication_factor != UNSPECIFIED:
-            raise Refusal(
-                Code.INVALID_REPLICATION_FACTOR, "the replication factor must be positive"
-            )
+        factor = replicas.asked_factor(topic)
         configs.check(given)
         audit = "" if only_check else f"create {name.full} with the configs {given}"
         async with client.administration("topics.create", name, audit) as api:
             policies = await client.broker.resolver.resolve(name)
             partitions = _default_partitions(policies) if partitions == UNSPECIFIED else partitions
-            await _create(client, api, name, partitions, given, only_check=only_check)
+            await _create(
+                client, api, name, partitions, given, factor=factor, only_check=only_check
+            )
             if not only_check:
                 result.topic_id = client.topic_id(await client.describe_authorized(name))
                 policies = await _policies(api, name)
-        result.partitions, result.replication_factor = partitions, 1
+        result.partitions, result.replication_factor = (
+            partitions,
+            factor or replication_factor(policies),
+        )
         result.configs = [
             wire.CreatedConfig(key, value, source=SET_FOR_TOPIC if key in given else DEFAULT)
             for key, value in (configs.all_configs(policies) | given).items()
@@ -150,6 +155,7 @@ class Topics:
                     if not current:
                         raise Refusal(Code.INVALID_PARTITIONS, f"{name.full} is not partitioned")
                     _check_partitions(topic.partitions, current)
+                    replicas.check_growth(topic, current, await _policies(api, name))
                     if not request.validate_only:
                         await api.topics.topics.grow(name.full, topic.partitions)
             except FAILURES as error:

@@ -119,13 +119,6 @@ class Users:
         )
 
 
-async def describe_quotas(
-    _request: wire.DescribeClientQuotasRequest,
-) -> wire.DescribeClientQuotasResponse:
-    """Return no quotas, because users have none. kafka-configs.sh asks when it describes a user."""
-    return wire.DescribeClientQuotasResponse()
-
-
 def _mechanism(number: int) -> str:
     if number not in MECHANISMS:
         raise Refusal(

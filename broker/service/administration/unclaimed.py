@@ -29,6 +29,7 @@ from metadata.compaction import CompactedRun, Compaction
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRepository
 from metadata.unclaimed_ledgers import UnclaimedLedgers
+from tenants.kafka_replicas import effective_ack_quorum
 from tenants.resolver import PolicyResolver
 
 MESSAGES = "messages"
@@ -96,7 +97,9 @@ class UnclaimedAdministration:
         else:
             raise ResourceExists(f"{name.full} already exists; choose a new topic name")
         policies = await self._resolver.resolve(name)
-        quorums = Quorums(policies.ensemble_size, policies.write_quorum, policies.ack_quorum)
+        quorums = Quorums(
+            policies.ensemble_size, policies.write_quorum, effective_ack_quorum(policies)
+        )
         infos: list[LedgerInfo] = []
         runs: list[CompactedRun] = []
         end = -1

@@ -83,7 +83,7 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
         f"{name} cannot store messages: {text}",
         "producers wait",
         "start or add bookies; or lower the topic's ensemble_size, write_quorum and ack_quorum,"
-        " and unload it",
+        " and Kafka's min.insync.replicas if it is set, and unload it",
         magnetar("admin policies effective", topic=name),
     )
 

@@ -230,21 +230,54 @@ class Fetcher:
 
     async def find_time(self, time_ms: int, committed: bool = False) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first message that is not earlier, if any."""
-        if not self._offsets.is_indexed:
-            _, offset = await self._compacted.locate(None, InitialPosition.EARLIEST, time_ms)
-        elif time_ms <= self._offsets.latest_ms:
-            offset = self._offsets.search_from(time_ms)
-        else:
-            return None
-        offset, end = max(offset, await self.start_offset()), self.end_offset
-        while offset < end and (entries := await self.read(offset, SEARCH_BYTES, committed)):
+        offset, end = await self._search_from(time_ms), self.end_offset
+        while (step := await self._search_step(offset, end, committed)) is not None:
+            first, entries, offset = step
             for one in entries:
-                if found := _first_from(one, offset, time_ms):
+                if found := _first_from(one, first, time_ms):
                     return found
-            offset = entries[-1].entry.end_ordinal
-            self._remember(offset, entries[-1].entry.position)
-            await yield_to_loop()
         return None
+
+    async def find_max_time(self) -> tuple[int, int] | None:
+        """Return the offset and timestamp of the first message with the highest one, if any."""
+        if self._offsets.is_indexed and (found := await self.find_time(self._offsets.latest_ms)):
+            return found
+        # That message was removed, or is being written. Any message near the end gives a lower
+        # bound for the timestamp, with which the index can skip the older ones.
+        start, end, distance = await self.start_offset(), self.end_offset, 1
+        while (found := await self._max_time_in(end - distance, end)) is None:
+            if end - distance <= start:
+                return None
+            distance *= 16
+        return await self._max_time_in(min(await self._search_from(found[1]), found[0]), end)
+
+    async def _max_time_in(self, offset: int, end: int) -> tuple[int, int] | None:
+        best: tuple[Fetched, int, int] | None = None
+        while (step := await self._search_step(offset, end, False)) is not None:
+            first, entries, offset = step
+            for one in entries:
+                time_ms = _max_time_from(one, first)
+                if time_ms is not None and (best is None or time_ms > best[2]):
+                    best = one, first, time_ms
+        return None if best is None else _first_from(*best)
+
+    async def _search_from(self, time_ms: int) -> int:
+        """Return an offset below which all timestamps are earlier."""
+        if not self._offsets.is_indexed:
+            return (await self._compacted.locate(None, InitialPosition.EARLIEST, time_ms))[1]
+        is_later = time_ms > self._offsets.latest_ms
+        return self.end_offset if is_later else self._offsets.search_from(time_ms)
+
+    async def _search_step(
+        self, offset: int, end: int, committed: bool
+    ) -> tuple[int, list[Fetched], int] | None:
+        """Read some entries before `end`. Return their first offset, them, and the next offset."""
+        await yield_to_loop()
+        offset = max(offset, await self.start_offset())
+        if offset >= end or not (entries := await self.read(offset, SEARCH_BYTES, committed)):
+            return None
+        self._remember(following := entries[-1].entry.end_ordinal, entries[-1].entry.position)
+        return offset, entries, following
 
     async def delete_before(self, offset: int | None) -> int:
         """Durably move the start offset, by default to the end, and return the new one."""
@@ -278,3 +311,13 @@ def _first_from(fetched: Fetched, offset: int, time_ms: int) -> tuple[int, int] 
         if first + index >= offset and (found_ms := view.timestamp_ms(index)) >= time_ms:
             return first + index, found_ms
     return None
+
+
+def _max_time_from(fetched: Fetched, offset: int) -> int | None:
+    first, whole = fetched.entry.first_ordinal, fetched.whole_batch()
+    if whole and offset <= first and (max_ms := max_timestamp_ms(*whole)) is not None:
+        return max_ms
+    if not fetched.entry.present:
+        return None
+    view, indexes = fetched.messages()
+    return max((view.timestamp_ms(at) for at in indexes if first + at >= offset), default=None)

@@ -9,6 +9,7 @@
 - `unordered_ids`: deduplicates producers whose sequence ids do not always increase.
 - `renumbering`: notices that such a producer numbers its messages anew.
 - `strict_ids`: checks the sequence numbers of idempotent producers.
+- `strict_producers`: describes the idempotent producers that a topic knows.
 - `delayed_intake`: stores batches that are to be delivered at a later time.
 - `publish_gate`: stops publishing if the topic is terminated or exceeds its backlog quota.
 - `throttle`: enforces the publish rate limit.

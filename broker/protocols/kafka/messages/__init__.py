@@ -1,5 +1,5 @@
 """The requests and responses, for the versions in `broker.protocols.kafka.apis`.
 
-- `cluster`, `records`, `topics`, `groups`, `consumers`, `commits`, `transactions`, `users`: the
-  messages by subject.
+- `cluster`, `records`, `topics`, `groups`, `consumers`, `commits`, `transactions`, `users`, `acls`,
+  `quotas`, `maintenance`, `inspection`: the messages by subject.
 """

@@ -117,6 +117,82 @@ class MetadataResponse:
 
 
 @dataclass(slots=True)
+class DescribeClusterRequest:
+    with_operations: Bool = False
+    endpoint_type: Annotated[Int8, Versions(1)] = 1
+    with_fenced: Annotated[Bool, Versions(2)] = False
+
+
+@dataclass(slots=True)
+class ClusterNode:
+    node_id: Int32 = -1
+    host: str = ""
+    port: Int32 = -1
+    rack: str | None = None
+    is_fenced: Annotated[Bool, Versions(2)] = False
+
+
+@dataclass(slots=True)
+class DescribeClusterResponse:
+    throttle_ms: Int32 = 0
+    error: Int16 = 0
+    message: str | None = None
+    endpoint_type: Annotated[Int8, Versions(1)] = 1
+    cluster_id: str = ""
+    controller: Int32 = -1
+    brokers: Sequence[ClusterNode] = ()
+    operations: Int32 = NOT_PROVIDED
+
+
+@dataclass(slots=True)
+class NamedTopic:
+    name: str = ""
+
+
+@dataclass(slots=True)
+class Cursor:
+    name: str = ""
+    index: Int32 = 0
+
+
+@dataclass(slots=True)
+class DescribeTopicPartitionsRequest:
+    topics: Sequence[NamedTopic] = ()
+    max_partitions: Int32 = 2_000
+    cursor: Cursor | None = None
+
+
+@dataclass(slots=True)
+class DescribedPartition:
+    error: Int16 = 0
+    index: Int32 = 0
+    leader: Int32 = -1
+    leader_epoch: Int32 = -1
+    replicas: Sequence[Int32] = ()
+    in_sync_replicas: Sequence[Int32] = ()
+    eligible_replicas: Sequence[Int32] | None = ()
+    last_eligible_replicas: Sequence[Int32] | None = ()
+    offline_replicas: Sequence[Int32] = ()
+
+
+@dataclass(slots=True)
+class DescribedTopic:
+    error: Int16 = 0
+    name: str | None = None
+    topic_id: Uuid = NO_UUID
+    is_internal: Bool = False
+    partitions: Sequence[DescribedPartition] = ()
+    operations: Int32 = NOT_PROVIDED
+
+
+@dataclass(slots=True)
+class DescribeTopicPartitionsResponse:
+    throttle_ms: Int32 = 0
+    topics: Sequence[DescribedTopic] = ()
+    next_cursor: Cursor | None = None
+
+
+@dataclass(slots=True)
 class FindCoordinatorRequest:
     key: Annotated[str, Versions(0, 3)] = ""
     key_type: Annotated[Int8, Versions(1)] = 0

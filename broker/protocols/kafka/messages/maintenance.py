@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
-from broker.protocols.kafka.codec import Int8, Int16, Int32, Versions
+from broker.protocols.kafka.codec import Bool, Int8, Int16, Int32, Versions
 
 
 @dataclass(slots=True)
@@ -23,23 +23,23 @@ class ElectLeadersRequest:
 
 
 @dataclass(slots=True)
-class ElectedPartition:
+class PartitionResult:
     index: Int32 = 0
     error: Int16 = 0
     message: str | None = None
 
 
 @dataclass(slots=True)
-class ElectedTopic:
+class TopicResults:
     name: str = ""
-    partitions: Sequence[ElectedPartition] = ()
+    partitions: Sequence[PartitionResult] = ()
 
 
 @dataclass(slots=True)
 class ElectLeadersResponse:
     throttle_ms: Int32 = 0
     error: Annotated[Int16, Versions(1)] = 0
-    topics: Sequence[ElectedTopic] = ()
+    topics: Sequence[TopicResults] = ()
 
 
 @dataclass(slots=True)
@@ -68,3 +68,31 @@ class ListPartitionReassignmentsResponse:
     error: Int16 = 0
     message: str | None = None
     topics: Sequence[ReassignedTopic] = ()
+
+
+@dataclass(slots=True)
+class NewAssignment:
+    index: Int32 = 0
+    replicas: Sequence[Int32] | None = None
+
+
+@dataclass(slots=True)
+class NewAssignments:
+    name: str = ""
+    partitions: Sequence[NewAssignment] = ()
+
+
+@dataclass(slots=True)
+class AlterPartitionReassignmentsRequest:
+    timeout_ms: Int32 = 0
+    may_change_factor: Annotated[Bool, Versions(1)] = True
+    topics: Sequence[NewAssignments] = ()
+
+
+@dataclass(slots=True)
+class AlterPartitionReassignmentsResponse:
+    throttle_ms: Int32 = 0
+    may_change_factor: Annotated[Bool, Versions(1)] = True
+    error: Int16 = 0
+    message: str | None = None
+    topics: Sequence[TopicResults] = ()

@@ -160,6 +160,7 @@ class ListOffsetsRequest:
     replica_id: Int32 = -1
     isolation_level: Annotated[Int8, Versions(2)] = 0
     topics: Sequence[ListTopic] = ()
+    timeout_ms: Annotated[Int32, Versions(10)] = 0
 
 
 @dataclass(slots=True)

@@ -1,11 +1,11 @@
-"""The messages that describe and change the SCRAM credentials of users, and list their quotas."""
+"""The messages that describe and change the SCRAM credentials of users."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from broker.protocols.kafka.codec import Bool, Float64, Int8, Int16, Int32
+from broker.protocols.kafka.codec import Int8, Int16, Int32
 
 
 @dataclass(slots=True)
@@ -72,42 +72,3 @@ class AlteredUser:
 class AlterUserScramCredentialsResponse:
     throttle_ms: Int32 = 0
     users: Sequence[AlteredUser] = ()
-
-
-@dataclass(slots=True)
-class QuotaFilter:
-    entity_type: str = ""
-    match_type: Int8 = 0
-    match: str | None = None
-
-
-@dataclass(slots=True)
-class DescribeClientQuotasRequest:
-    filters: Sequence[QuotaFilter] = ()
-    is_strict: Bool = False
-
-
-@dataclass(slots=True)
-class QuotaEntity:
-    entity_type: str = ""
-    name: str | None = None
-
-
-@dataclass(slots=True)
-class QuotaValue:
-    key: str = ""
-    value: Float64 = 0.0
-
-
-@dataclass(slots=True)
-class Quota:
-    entity: Sequence[QuotaEntity] = ()
-    values: Sequence[QuotaValue] = ()
-
-
-@dataclass(slots=True)
-class DescribeClientQuotasResponse:
-    throttle_ms: Int32 = 0
-    error: Int16 = 0
-    message: str | None = None
-    quotas: Sequence[Quota] | None = ()

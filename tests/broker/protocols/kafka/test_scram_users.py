@@ -14,6 +14,7 @@ from confluent_kafka import admin as confluent
 from broker.protocols.credentials import password_header
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import users as wire
+from broker.protocols.kafka.messages.quotas import DescribeClientQuotasRequest, QuotaFilter
 from tests.broker.access.guarded import get
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_scram_login import APP, SECRET, accepts, log_in, node, users
@@ -80,7 +81,7 @@ async def test_each_mechanism_is_set_and_deleted_and_the_log_has_no_secret(node,
         assert await alter(boss, SHA_256, SHA_512) == {"new": 0}
         assert await describe(boss, "new") == {"new": {1: 4096, 2: 16384}}
         assert await accepts(node, "shop/new", "pw")
-        quotas = await boss.call(wire.DescribeClientQuotasRequest([wire.QuotaFilter("user", 2)]))
+        quotas = await boss.call(DescribeClientQuotasRequest([QuotaFilter("user", 2)]))
         assert (quotas.error, quotas.quotas) == (0, [])
 
         assert await alter(boss, wire.Deletion("new", 2)) == {"new": 0}
