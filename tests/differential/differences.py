@@ -1,0 +1,94 @@
+"""Compares observations, and reads the list of accepted differences."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.differential.subject import Observation, Step
+
+
+@dataclass(frozen=True)
+class Difference:
+    """One value that differs. `path` is the step's action, followed by the keys of the value."""
+
+    number: int
+    step: Step
+    path: str
+    reference: Observation
+    magnetar: Observation
+
+    @property
+    def kind(self) -> str:
+        """What stays the same while a difference is shrunk."""
+        path = re.sub(r"\d+", "N", self.path)
+        is_code = path.endswith("error")
+        return f"{path} {self.reference} {self.magnetar}" if is_code else path
+
+    def __str__(self) -> str:
+        return (
+            f"{self.path}: expected {_text(self.reference):.400}, got {_text(self.magnetar):.400}"
+        )
+
+
+@dataclass(frozen=True)
+class Accepted:
+    """An entry of `accepted.toml`.
+
+    Each of `matches` has regular expressions for the whole `path` of a difference, and optionally
+    for a part of the JSON of its `step`, and for the whole JSON of `reference` and of `magnetar`.
+    """
+
+    title: str
+    what: str
+    why: str
+    matches: Sequence[dict[str, str]] = ()
+
+    def covers(self, difference: Difference) -> bool:
+        return any(
+            re.fullmatch(one["path"], difference.path)
+            and re.search(one.get("step", ""), _text(difference.step))
+            and re.fullmatch(one.get("reference", ".*"), _text(difference.reference))
+            and re.fullmatch(one.get("magnetar", ".*"), _text(difference.magnetar))
+            for one in self.matches
+        )
+
+
+def accepted_in(folder: Path) -> list[Accepted]:
+    listed = tomllib.loads((folder / "accepted.toml").read_text())["difference"]
+    return [Accepted(**one) for one in listed]
+
+
+def differences(
+    steps: Sequence[Step], expected: Sequence[Observation], found: Sequence[Observation]
+) -> list[Difference]:
+    return [
+        Difference(number, step, *one)
+        for number, (step, *pair) in enumerate(zip(steps, expected, found, strict=True))
+        for one in _compare(step["do"], *pair)
+    ]
+
+
+def unlisted(found: Sequence[Difference], accepted: Sequence[Accepted]) -> list[Difference]:
+    return [one for one in found if not any(entry.covers(one) for entry in accepted)]
+
+
+def _compare(
+    path: str, expected: Observation, found: Observation
+) -> Iterator[tuple[str, Observation, Observation]]:
+    if not (isinstance(expected, dict) and isinstance(found, dict)):
+        if expected != found:
+            yield path, expected, found
+    elif expected.get("error") != found.get("error"):  # the other fields follow from it
+        yield f"{path}/error", expected.get("error"), found.get("error")
+    else:
+        for key in expected | found:
+            yield from _compare(f"{path}/{key}", expected.get(key), found.get(key))
+
+
+def _text(value: Observation) -> str:
+    return json.dumps(value, sort_keys=True)

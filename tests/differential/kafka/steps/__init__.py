@@ -1,0 +1,14 @@
+"""The actions, each with a function that chooses its arguments.
+
+- `registry`: lists the actions, and has what their choices share.
+- `topics`: creates, grows, describes and deletes topics.
+- `configs`: sets and reads configs.
+- `offsets`: translates Kafka's offsets, some of which are markers of transactions.
+- `records`: writes, reads and deletes records.
+- `cleanup`: waits for retention and compaction.
+- `groups`, `consumers`: members of the classic protocol, and of the protocol `consumer`.
+- `commits`: the offsets of groups.
+- `transactions`: producer ids and transactions.
+- `access`: ACLs and SCRAM credentials.
+- `cluster`: the other admin calls.
+"""

@@ -1,0 +1,50 @@
+"""What the differential test needs to know about one system."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from magnetar.runtime.network import Address
+from tests.sim.mutant_catalog import Mutant
+
+Step = dict[str, Any]
+"""The name of an action under "do", and its arguments, as JSON. It can run in any state."""
+Observation = Any
+"""What a client saw in a step, as JSON, without ids and times that differ in each run."""
+
+
+@dataclass(frozen=True)
+class Server:
+    """A running server, and the credentials of its superuser."""
+
+    address: Address
+    user: str
+    password: str
+    is_reference: bool = False
+    now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
+    let_pass: Callable[[float], Awaitable[None]] = asyncio.sleep
+    """Returns when the server's clock has advanced by this many seconds."""
+
+
+@dataclass(frozen=True)
+class Subject:
+    """The test beside one system. Its folder has `accepted.toml` and `recorded/`."""
+
+    name: str
+    folder: Path
+    reference: Callable[[Path], AbstractContextManager[Server]]
+    """Runs the other system, with its data in a folder."""
+    magnetar: Callable[[Path, Path], AbstractContextManager[Server]]
+    """Runs Magnetar with its data in a folder, from a source tree."""
+    steps_of: Callable[[int], list[Step]]
+    waits: Callable[[Step], bool]
+    """Returns whether a step waits for retention."""
+    run: Callable[[Server, Sequence[Step]], Awaitable[list[Observation]]]
+    """Runs steps under names of their own, so that several runs can share a server."""
+    mutants: Sequence[Mutant]
