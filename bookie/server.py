@@ -35,7 +35,7 @@ from ledger.wire import (
 from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
 from magnetar.request_id import of_entry
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address, FrameLink, Listener, Network, OnClosed, OnFrame
 from metadata.cluster import ClusterKeys
 from serverlib.histogram import SECONDS, Histogram
@@ -211,11 +211,9 @@ class _ServerLink:
         task.add_done_callback(self._reads.pop)
 
     async def _read(self, request_id: int, request: ReadRequest | ReadLacRequest) -> None:
-        while self._link.pending_bytes > self._server.limits.max_unsent_bytes:
-            # A client that does not read its replies delays only its own reads.
-            await self._link.drain()
-            if self._closed:
-                return
+        await self._until_writable()
+        if self._closed:
+            return
         reply: ReadReply | ReadLacReply
         if isinstance(request, ReadRequest):
             began_s = self._now_s()
@@ -224,7 +222,15 @@ class _ServerLink:
                 self._server.read_seconds.observe(self._now_s() - began_s)
         else:
             reply = await self._storage.read_lac(request)
+        await self._until_writable()  # a few large entries would exceed `max_unsent_replies_bytes`
         self._reply_to_read(request_id, request, reply)
+
+    async def _until_writable(self) -> None:
+        """Wait while replies are unsent, so that a slow client delays only its own reads."""
+        max_bytes = self._server.limits.max_unsent_bytes
+        while self._link.pending_bytes > max_bytes and not self._closed:
+            await self._link.drain()
+            await yield_to_loop()  # `drain` returns at once below the transport's own limit
 
     def _reply_to_read(
         self,

@@ -61,6 +61,9 @@ _NEW: Final = Status.NO_ENTRY  # result of `_repeated` for an entry that is not 
 _CHECKS_PER_LISTING: Final = 5
 _LOCATE_BATCH_SIZE: Final = 256
 
+_MAX_COUNTED_BYTES: Final = 8 << 20
+"""The most room that an add needs, since an entry may be larger than `max_pending_bytes`."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -223,7 +226,7 @@ class BookieStorage:
         if self.space.leaving and not ledger.fenced:  # a recovery chose it as a replacement
             return Status.READ_ONLY
         if (
-            self.pending.size_bytes + size > self._limits.max_pending_bytes
+            self.pending.size_bytes + min(size, _MAX_COUNTED_BYTES) > self._limits.max_pending_bytes
             or self.indexer.waiting_bytes > self._limits.max_unindexed_bytes
         ):
             return Status.OVERLOADED

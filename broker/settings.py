@@ -202,7 +202,13 @@ class KafkaLimits:
     max_connections: int = setting(
         10_000, 1, 1_000_000, "Maximum number of connections per broker.", section="Kafka clients"
     )
-    max_request_bytes: int = setting(16 * MIB, MIB, 128 * MIB, "Maximum size of a request.")
+    max_request_bytes: int = setting(
+        32 * MIB,
+        MIB,
+        128 * MIB,
+        "Maximum size of a request. Of a larger produce request, the batches that do not fit get"
+        " an error.",
+    )
     max_requests: int = setting(
         100, 1, 10_000, "Unanswered requests of a connection above which it is not read."
     )

@@ -99,6 +99,8 @@ ENTRY_GROUPS: Final = 13
 """The format version from which bookies store several entries in one record."""
 CONVERTED_GROUPS: Final = 13
 """The format version from which a consumer group can have members of both protocols."""
+LARGE_MESSAGES: Final = 13
+"""The format version from which topics accept messages of more than 8 MiB."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

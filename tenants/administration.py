@@ -49,7 +49,15 @@ from metadata.topics import TopicRepository
 from metadata.users import UserRepository
 from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.global_order import check_partitions_keep_order
-from tenants.policies import Level, TopicPolicies, check_names, checked_from_store, checked_to_store
+from tenants.policies import (
+    MESSAGE_SIZE,
+    Level,
+    TopicPolicies,
+    check_names,
+    checked_from_store,
+    checked_to_store,
+    with_message_size_split,
+)
 from tenants.roles import check_roles
 
 MAX_SHOWN: Final = 3
@@ -257,7 +265,8 @@ class TenantAdministration:
         stored = _changed({}, policies or {}, Level.NAMESPACE)
         await self._permit(stored)
         await self._check_clusters(tenant, stored)
-        self._defaults.overlay({**await self._cluster(), **stored})
+        known = checked_from_store(stored, Level.NAMESPACE)
+        self._defaults.overlay({**await self._cluster(), **known})
         await self._delete_orphans(tenant, name)  # left by an interrupted deletion
         try:
             await self._namespaces.create(
@@ -267,7 +276,7 @@ class TenantAdministration:
             raise ResourceExists(f"namespace {tenant}/{name} already exists") from None
         except NotFound:
             raise tenant_not_found(tenant) from None
-        return NamespaceInfo(f"{tenant}/{name}", stored)
+        return NamespaceInfo(f"{tenant}/{name}", known)
 
     async def list_namespaces(self, tenant: str) -> tuple[str, ...]:
         """Return the sorted namespace names, as tenant/namespace. Raises ResourceNotFound."""
@@ -524,7 +533,8 @@ def _changed(
         check(stored)
     updated = {name: value for name, value in changes.items() if value is not None}
     merged = {**stored, **checked_to_store(updated, level)}
-    return {name: value for name, value in merged.items() if name not in removed}
+    kept = {name: value for name, value in merged.items() if name not in removed}
+    return with_message_size_split(kept) if MESSAGE_SIZE in changes else kept
 
 
 async def change_in_order(

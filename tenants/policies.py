@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
@@ -25,14 +25,24 @@ from magnetar.admin.policy_text import policy_changes
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import count_of, unit_of
+from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
 
 UNLIMITED: Final = -1
 """The value that means no limit, in the policies that support it."""
 
 INT64_MAX: Final = 2**63 - 1
-MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
 MAX_COPIES: Final = 32
+MAX_MESSAGE_SIZE_BYTES: Final = 24 << 20
+OLD_MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
+"""The maximum before the format version `LARGE_MESSAGES`."""
+MESSAGE_SIZE: Final = "max_message_size_bytes"
+LARGE_MESSAGE_SIZE: Final = "max_large_message_size_bytes"
+"""The stored field with a `max_message_size_bytes` that older brokers and peers would refuse.
+
+The policy's own field then has their maximum. This one counts only while that is so, because they
+keep it when they change the policy.
+"""
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -255,7 +265,8 @@ class TopicPolicies:
     )
     max_message_size_bytes: int = _setting(
         5 * MIB,
-        "Maximum size of a batch as transmitted, and of a message before compression.",
+        "Maximum size of a batch as transmitted, and of a message before compression. At most"
+        " 8 MiB apply until ten minutes after the last broker of release 0.3 has stopped.",
         minimum=KIB,
         maximum=MAX_MESSAGE_SIZE_BYTES,
     )
@@ -672,11 +683,31 @@ def check_names(names: Iterable[str]) -> None:
 
 def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:
     """Validate and return the known policies stored at a level. Raises PolicyError."""
+    if LARGE_MESSAGE_SIZE in stored and stored.get(MESSAGE_SIZE) == OLD_MAX_MESSAGE_SIZE_BYTES:
+        stored = {**stored, MESSAGE_SIZE: stored[LARGE_MESSAGE_SIZE]}
     return {
         name: _BY_NAME[name].check(value, level)
         for name, value in stored.items()
         if name in _BY_NAME
     }
+
+
+def with_message_size_split(policies: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the policies as they are stored after a change of `max_message_size_bytes`."""
+    stored = {name: value for name, value in policies.items() if name != LARGE_MESSAGE_SIZE}
+    if (size_bytes := stored.get(MESSAGE_SIZE, 0)) > OLD_MAX_MESSAGE_SIZE_BYTES:
+        stored |= {MESSAGE_SIZE: OLD_MAX_MESSAGE_SIZE_BYTES, LARGE_MESSAGE_SIZE: size_bytes}
+    return stored
+
+
+def in_force(
+    policies: dict[str, PolicyValue], format_level: Callable[[], int]
+) -> dict[str, PolicyValue]:
+    """Return the policies, with the message size limited to what all brokers can handle."""
+    is_large = int(policies.get(MESSAGE_SIZE, 0)) > OLD_MAX_MESSAGE_SIZE_BYTES
+    if is_large and format_level() < LARGE_MESSAGES:
+        return policies | {MESSAGE_SIZE: OLD_MAX_MESSAGE_SIZE_BYTES}
+    return policies
 
 
 def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable
 from typing import Final
 
 from magnetar.admin.values import EffectivePolicy, PolicyValue
 from magnetar.errors import NotFound, ResourceNotFound
 from magnetar.topic import TopicName
+from metadata.levels import LEVEL
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
-from tenants.policies import SETTINGS, Level, TopicPolicies, checked_from_store
+from tenants.policies import SETTINGS, Level, TopicPolicies, checked_from_store, in_force
 
 DEFAULT: Final = "default"
 """The name that is shown as a policy's source if the cluster, the namespace and the topic all leave
@@ -25,7 +26,14 @@ class PolicyView:
     is missing. A topic need not exist.
     """
 
-    def __init__(self, store: MetadataStore, *, defaults: TopicPolicies | None = None) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        *,
+        defaults: TopicPolicies | None = None,
+        format_level: Callable[[], int] = lambda: LEVEL,
+    ) -> None:
+        self._format_level = format_level
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
@@ -68,13 +76,14 @@ class PolicyView:
         self, *, namespace: tuple[str, str] | None = None, topic: TopicName | None = None
     ) -> tuple[EffectivePolicy, ...]:
         """Return the effective policies of a topic, a namespace or, by default, the cluster."""
-        levels: dict[Level, Mapping[str, PolicyValue]] = {Level.CLUSTER: await self.of_cluster()}
+        levels: dict[Level, dict[str, PolicyValue]] = {Level.CLUSTER: await self.of_cluster()}
         if topic is not None:
             namespace = topic.tenant, topic.namespace
             if topic.persistent:  # topics of another domain have no records
                 levels[Level.TOPIC] = await self.of_topic(topic)
         if namespace is not None:
             levels[Level.NAMESPACE] = await self.of_namespace(*namespace)
+        levels = {level: in_force(one, self._format_level) for level, one in levels.items()}
         found = []
         for setting in SETTINGS:
             value: PolicyValue = getattr(self._defaults, setting.name)

@@ -12,10 +12,11 @@ from typing import Any, Final
 
 from magnetar.errors import NotFound
 from magnetar.topic import TopicName
+from metadata.levels import LEVEL
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.errors import NamespaceNotFound, PolicyError
-from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_store
+from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_store, in_force
 from tenants.record_cache import RecordCache, Watch
 
 MAX_CACHED_LEVELS: Final = 200_000
@@ -50,6 +51,8 @@ class PolicyResolver:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
+        self.format_level: Callable[[], int] = lambda: LEVEL
+        """Returns the format version of all brokers. `on_change` does not report its changes."""
         self._cache: RecordCache[dict[str, PolicyValue]] = RecordCache(max_cached_levels)
         self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
             lambda own, **changes: self._defaults.overlay(changes, own)
@@ -157,7 +160,7 @@ class PolicyResolver:
             except PolicyError as error:
                 raise _of_level(error, shown) from None
 
-        return await self._cache.get(shown, checked, watch)
+        return in_force(await self._cache.get(shown, checked, watch), self.format_level)
 
 
 def _of_level(error: PolicyError, shown: str) -> PolicyError:

@@ -148,8 +148,12 @@ class Maintenance:
             self._maintaining.pop(topic.name, None)
 
     async def _maintain_forever(self) -> None:
+        level = self._resolver.format_level()
         for turn in count():
             await self._clock.sleep(self._limits.maintenance_interval_s)
+            before, level = level, self._resolver.format_level()
+            if level != before:
+                self.policies_changed()
             await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
             for _ in range(MAX_POSTPONED_S):
                 if not self._registry.is_loading_many():

@@ -142,7 +142,7 @@ class BrokerParts:
         )
         self.directory = self.membership.brokers.directory()
         self.level = SteadyLevel(clock)
-        context.ledgers.broker_level = self._common_level
+        context.ledgers.broker_level = context.resolver.format_level = self._common_level
         self.schemas = SchemaRegistry(store, context.resolver, clock, self._common_level)
 
     def _build_topic_factory(self, context: BrokerContext) -> None:

@@ -217,6 +217,38 @@ async def test_a_client_that_does_not_read_holds_back_only_itself() -> None:
         await slow.until("8")
 
 
+async def test_concurrent_reads_of_a_large_entry_stay_below_the_limit_that_closes_a_link(
+    monkeypatch,
+) -> None:
+    limits = ServerLimits(max_unsent_bytes=1 << 20, max_unsent_replies_bytes=8 << 20)
+    async with serving(limits) as (it, server):
+        assert await it.add(request(0, bytes(4 << 20))) is Status.OK
+        read, together, done = it.storage.read, asyncio.Barrier(8), asyncio.Event()
+
+        async def read_together(wanted: ReadRequest) -> ReadReply:
+            await together.wait()
+            reply = await read(wanted)
+            await together.wait()
+            done.set()
+            return reply
+
+        monkeypatch.setattr(it.storage, "read", read_together)
+        client = await connect(server)
+        transport = client.sender._transport  # type: ignore[attr-defined]
+        transport.pause_reading()
+        for number in range(8):
+            client.sender.send(encode_read(number, ReadRequest(LEDGER, EntryId(0), 1, 100)))
+        await done.wait()
+        assert await it.add(request(1, b"x")) is Status.OK
+
+        assert (
+            max(link._link.pending_bytes for link in server._links)
+            <= limits.max_unsent_replies_bytes
+        )
+        transport.resume_reading()
+        await client.until("8")
+
+
 async def test_more_reads_than_allowed_are_overloaded() -> None:
     async with serving(ServerLimits(max_reads_in_flight=2)) as (it, server):
         it.disk.gate.clear()

@@ -175,6 +175,11 @@ async def test_a_fence_that_is_not_durable_returns_unknown() -> None:
         assert (await fencing).status is Status.UNKNOWN
 
 
+async def test_an_entry_above_the_smallest_pending_limit_is_stored() -> None:
+    async with harness(dataclasses.replace(LIMITS, max_pending_bytes=16 << 20)) as it:
+        assert await it.add(request(0, bytes(17 << 20))) is Status.OK
+
+
 async def test_too_much_pending_is_overloaded() -> None:
     limits = dataclasses.replace(LIMITS, max_pending_bytes=1000)
     async with harness(limits) as it:

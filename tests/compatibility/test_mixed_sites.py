@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
+import sys
 from contextlib import ExitStack
 from itertools import permutations
+from random import Random
 
 import pytest
 
@@ -17,6 +20,12 @@ from tests.broker.peers.sites import eventually
 
 pytestmark = pytest.mark.slow
 NAMESPACE = "public/default"
+OLDER_READER = """
+import sys, magnetar.sync
+with magnetar.sync.Client(sys.argv[1]) as client:
+    reader = client.create_reader("images", magnetar.InitialPosition.Earliest)
+    print(*(len(reader.read_next(30_000).data) for _ in range(2)))
+"""
 
 
 @pytest.fixture
@@ -94,3 +103,24 @@ async def test_a_failover_says_that_the_older_site_lacks_users_and_acls(urls):
         await new.admin.acls.delete(NAMESPACE, AclFilter(principal="User:alice"))
         await new.admin.users.delete("alice", tenant="public")
         assert (await fail_over(new, "old")).warnings == ()
+
+
+async def test_the_older_site_gets_a_large_message_and_keeps_sharing_policies(urls, tmp_path):
+    name, large = "max_message_size_bytes", Random(1).randbytes(23 << 20)
+    async with Client(urls["new"]) as new, Client(urls["old"]) as old:
+        await new.admin.policies.set({name: 24 << 20, "retention_minutes": -1}, namespace=NAMESPACE)
+        await join({"new": new, "old": old}, urls, "new")
+        async with await new.create_producer("images") as producer:
+            await producer.send(large)
+            await producer.send(b"last")
+        await eventually(lambda: old.admin.policies.get(namespace=NAMESPACE))
+
+        assert not (await fail_over(new, "old")).gaps
+
+        assert (await old.admin.policies.get(namespace=NAMESPACE))[name] == 8 << 20
+        assert (await new.admin.policies.get(namespace=NAMESPACE))[name] == 24 << 20
+    older = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    for url in urls.values():
+        command = [sys.executable, "-c", OLDER_READER, url]
+        sizes = await asyncio.to_thread(subprocess.check_output, command, env=older, timeout=60)
+        assert sizes.split() == [b"%d" % len(large), b"4"]

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
+from random import Random
 
 from magnetar import ConsumerType
 from magnetar.errors import BacklogQuotaExceeded
+from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 from tests.ports.case import BOTH, GROUP, OTHER_GROUP, OTHER_TOPIC, TOPIC, Case, refusal_of
 from tests.ports.drivers import WAIT_S
 from tests.ports.permissions import SCHEMA, creates
@@ -53,6 +56,19 @@ def message_size(case: Case) -> None:
     case.publishes(size=10_000)
     case.set(max_message_size_bytes=None)
     case.soon_allowed(large)
+
+
+@limit(name="messages of up to 24 MiB reach consumers")
+def large_messages(case: Case) -> None:
+    case.set(max_message_size_bytes=MAX_MESSAGE_SIZE_BYTES)
+    large = b64encode(Random(1).randbytes(MAX_MESSAGE_SIZE_BYTES * 3 // 4 - SIZE_BYTES))
+    poll, found = case.client().consume(TOPIC, GROUP), []
+    case.delivers(poll)
+
+    case.feed(large, b"last")
+
+    case.until(lambda: found.extend(poll()) or len(found) >= 2, "both messages arrive")
+    assert set(found) == {large, b"last"}
 
 
 @limit("schema_validation_enforced")

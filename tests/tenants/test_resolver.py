@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 
 import pytest
 
@@ -241,3 +242,27 @@ async def test_a_watch_that_calls_back_once_it_is_set_starts_no_loop(
     assert changes == levels
     await asyncio.gather(*following)
     resolver.stop()
+
+
+async def test_a_large_message_size_is_stored_so_that_older_brokers_can_read_and_change_it(
+    session: EmbeddedSession, administration: TenantAdministration
+) -> None:
+    name, namespaces = "max_message_size_bytes", NamespaceRepository(session)
+    created = await administration.create_namespace("shop", "images", {name: "20MiB"})
+    await administration.change_namespace_policies("shop", "images", {"retention_minutes": 1})
+    topic = TopicName.parse("persistent://shop/images/t")
+    record, version = await namespaces.get("shop", "images")
+
+    assert created.policies == {name: 20 << 20}
+    assert record.policies == {
+        name: 8 << 20,
+        "max_large_message_size_bytes": 20 << 20,
+        "retention_minutes": 1,
+    }
+    assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 20 << 20
+
+    await namespaces.update(replace(record, policies={**record.policies, name: 2_000}), version)
+    assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 2_000
+
+    await administration.change_namespace_policies("shop", "images", {name: "8MiB"})
+    assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 8 << 20

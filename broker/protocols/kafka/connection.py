@@ -21,6 +21,7 @@ from broker.protocols.kafka.fetch import Fetches
 from broker.protocols.kafka.groups import Groups
 from broker.protocols.kafka.idle_timer import IdleTimer
 from broker.protocols.kafka.inspection import Inspection
+from broker.protocols.kafka.large_requests import PRODUCE_KEY, LargeRequest
 from broker.protocols.kafka.login import Login
 from broker.protocols.kafka.maintenance import Maintenance
 from broker.protocols.kafka.messages import (
@@ -188,13 +189,16 @@ class KafkaConnection(asyncio.Protocol):
 
     async def _handle_next(self) -> None:
         frame = await self._next_frame()
-        if self._login.expects_bare_token:
+        if isinstance(frame, LargeRequest):
+            header, request = await frame.parse()
+        elif self._login.expects_bare_token:
             result = await self._login.authenticate(cluster.SaslAuthenticateRequest(frame))
             if result.error:
                 raise Unauthorized(str(result.message))
             self._transport.write(SIZE.pack(len(result.token)) + result.token)
             return
-        header, request = parse_request(frame)
+        else:
+            header, request = parse_request(frame)
         # A producer without acks closes as soon as it has sent its batches.
         self._must_finish = isinstance(request, records.ProduceRequest) and not request.acks
         if self._is_lost and not self._must_finish:
@@ -216,7 +220,7 @@ class KafkaConnection(asyncio.Protocol):
         if self._login.has_failed:
             raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
 
-    async def _next_frame(self) -> bytes:
+    async def _next_frame(self) -> bytes | LargeRequest:
         if not self._may_continue():
             self._idle.restart()
             while not self._may_continue():
@@ -225,6 +229,11 @@ class KafkaConnection(asyncio.Protocol):
             await self._receive(SIZE.size)
         (size,) = SIZE.unpack_from(self._received)
         limit = self._limits.max_request_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+        if size > limit and self._login.is_done:
+            await self._receive(SIZE.size + len(PRODUCE_KEY))
+            if self._received.startswith(PRODUCE_KEY, SIZE.size):
+                del self._received[: SIZE.size]
+                return LargeRequest(self._read, size, limit)
         if not 0 <= size <= limit:
             raise InvalidFrame(
                 f"invalid request of {size:,} bytes: the limit is {limit:,} (setting"
@@ -236,6 +245,14 @@ class KafkaConnection(asyncio.Protocol):
             frame = bytes(view[SIZE.size : end])
         del self._received[:end]
         return frame
+
+    async def _read(self, size_bytes: int) -> bytes:
+        if len(self._received) < size_bytes:
+            await self._receive(size_bytes)
+        with memoryview(self._received) as view:
+            data = bytes(view[:size_bytes])
+        del self._received[:size_bytes]
+        return data
 
     def _may_continue(self) -> bool:
         has_room = len(self._responses) < self._limits.max_requests and not self._is_write_paused

@@ -22,6 +22,7 @@ from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.configs import produce_rules
 from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
 from broker.protocols.kafka.inbound import check_header, check_records
+from broker.protocols.kafka.large_requests import SkippedBatch
 from broker.protocols.kafka.messages.records import (
     ProducedPartition,
     ProducedTopic,
@@ -145,6 +146,10 @@ class Producers:
             topics.append(ProducedTopic(topic.name, results))
             for part in topic.partitions:
                 results.append(result := ProducedPartition(part.index))
+                if isinstance(cut := part.records, SkippedBatch):
+                    key = Key(topic.name, part.index, max(cut.header.producer_id, -1))
+                    self.fail(Batch(key, cut.header, memoryview(cut), result, pending), cut.error)
+                    continue
                 try:
                     if request.acks not in (-1, 0, 1):
                         raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")

@@ -35,13 +35,14 @@ from magnetar.errors import (
 from magnetar.mqtt_filters import without_share
 from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import MQTT
+from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_CONNECT_BYTES: Final = 160 << 10
 MAX_PENDING_BYTES: Final = 512 << 10
 """The credit for requests without a response, beyond which the socket is not read."""
 REQUEST_OVERHEAD_BYTES: Final = 512
 CREDIT_STEP_BYTES: Final = 64 << 10
-MAX_UNREAD_BYTES: Final = 16 << 20
+MAX_UNREAD_BYTES: Final = MAX_MESSAGE_SIZE_BYTES + (8 << 20)
 KEEP_ALIVE_FACTOR: Final = 1.5
 CLOSE_TIMEOUT_S: Final = 3.0
 

@@ -17,6 +17,7 @@ from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
+from broker.protocols.pulsar.outbound import METADATA_BYTES
 from broker.protocols.pulsar.producers import Producers
 from broker.protocols.pulsar.schemas import Schemas
 from broker.protocols.pulsar.transactions import Transactions
@@ -28,8 +29,6 @@ PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
 GO_CLIENTS: Final = ("Pulsar Go", "Pulsar-Go")
 CPP_CLIENT: Final = "Pulsar-CPP"
-METADATA_BYTES: Final = 8 << 10
-"""How much less than the policy allows is announced, because clients count only the payload."""
 
 _NAME_AND_VERSION: Final = re.compile(r"(.+?)[- ]v?(\d.*)")
 _log = logging.getLogger(__name__)

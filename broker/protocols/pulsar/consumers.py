@@ -33,9 +33,11 @@ from broker.protocols.pulsar.message_ids import (
     words_of,
 )
 from broker.protocols.pulsar.outbound import (
+    METADATA_BYTES,
     UNREADABLE,
     Outbound,
     batches_of,
+    in_chunks,
     messages_of,
     with_gaps,
 )
@@ -294,7 +296,7 @@ class Consumer:
                 self._cuts_erased and self._erased.renumbers(delivery, session.held)
             )
             batches = self._batches_of(delivery, is_renumbered)
-            if delivery.skip or batches[0].messages > 1:
+            if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
                 # The client returns permits also for messages that it skips or decrypts.
                 count = parse_header(parse_prefix(delivery.entry)[1]).count
                 charged = count - int.from_bytes(delivery.skip, "little").bit_count()
@@ -319,14 +321,30 @@ class Consumer:
                 client.write(batch)
 
     def _batches_of(self, delivery: Delivery, is_renumbered: bool) -> list[Outbound]:
+        max_bytes = self._client.max_message_bytes
         try:
             if delivery.picked and not is_renumbered:
-                return [with_gaps(delivery, self._client.max_message_bytes)]
-            return batches_of(
-                delivery, may_split=self._is_shared, max_bytes=self._client.max_message_bytes
-            )
+                batches = [with_gaps(delivery, max_bytes)]
+            else:
+                batches = batches_of(delivery, may_split=self._is_shared, max_bytes=max_bytes)
+            if len(batches) == 1 and len(batches[0].batch) <= max_bytes:
+                return batches
+            return [part for one in batches for part in self._fitted(one, max_bytes)]
         except (InvalidFrame, NotSupported) as error:
             return [self._unreadable(delivery, error)]
+
+    def _fitted(self, whole: Outbound, max_bytes: int) -> list[Outbound]:
+        if len(whole.batch) <= max_bytes:
+            return [whole]
+        parts = in_chunks(whole, max_bytes, b"%x" % self._client.broker.random.getrandbits(128))
+        if len(parts[0].batch) > max_bytes + METADATA_BYTES:
+            _log.warning(
+                "%s: a batch of %d bytes makes Pulsar's Java and Go consumers reconnect; raise the"
+                " cluster's max_message_size_bytes, or use a shared subscription",
+                self._seek_key[1],
+                len(whole.batch),
+            )
+        return parts
 
     def _unreadable(self, delivery: Delivery, error: MagnetarError) -> Outbound:
         """Return a batch with a wrong checksum, which the client reports and does not pass on."""

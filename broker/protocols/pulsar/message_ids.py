@@ -5,7 +5,8 @@ a batch of which they got only a part. A shared subscription therefore sends suc
 messages, with the batch index in the upper bits of the entry id.
 
 The receipt of a delayed message names a place in the schedule, which is no position in the log. A
-bit of its entry id says so.
+bit of its entry id says so. Another bit marks the chunks into which the broker has cut a message,
+except the last. Clients acknowledge the chunks of an incomplete message, which must have no effect.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ UNSIGNED: Final = (1 << 64) - 1
 LATEST: Final = (1 << 63) - 1
 _INDEX_SHIFT: Final = 40
 _DELAYED: Final = 1 << 62
+EARLY_CHUNK: Final = 1 << 61
 
 
 def id_fields(ledger_id: int, entry_id: int, **more: int) -> dict[str, Any]:
@@ -41,9 +43,9 @@ def single_entry_id(entry_id: int, index: int) -> int:
 
 
 def acknowledged_position(message_id: MessageId) -> MessagePosition | None:
-    """Return the messages that an acknowledged id selects, or None if it is before any entry."""
+    """Return the messages that an acknowledged id selects, or None if it selects none."""
     ledger_id, entry_id = message_id.ledger_id, message_id.entry_id
-    if ledger_id >= LATEST or entry_id >= LATEST:
+    if ledger_id >= LATEST or entry_id >= LATEST or entry_id & EARLY_CHUNK:
         return None
     if entry_id >> _INDEX_SHIFT:
         return MessagePosition(ledger_id, *_split(entry_id))
@@ -68,7 +70,7 @@ def start_position(message_id: MessageId) -> MessagePosition:
             " received message, or seek to a time"
         )
     elif entry_id < LATEST:
-        entry_id, index = _split(entry_id)
+        entry_id, index = _split(entry_id & ~EARLY_CHUNK)
     if pending := _bits(message_id.pending):
         index = (pending & -pending).bit_length() - 1
     return MessagePosition(message_id.ledger_id, entry_id, index, or_next=True)

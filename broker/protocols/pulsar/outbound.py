@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from crc32c import crc32c
 
 from broker.api.requests import Delivery
-from broker.protocols.pulsar.message_ids import single_entry_id
+from broker.protocols.pulsar.message_ids import EARLY_CHUNK, single_entry_id
 from magnetar.entry import (
     NO_SCHEMA_VERSION,
     Attribute,
@@ -31,6 +31,9 @@ from magnetar.entry.layout import CHUNK_PROPERTY
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 
 ZSTD: Final = 3
+METADATA_BYTES: Final = 8 << 10
+"""How much less than the policy allows is announced, because clients count only the payload."""
+CHUNK_FIELDS_BYTES: Final = 128
 _NO_METADATA: Final = Metadata(
     producer_name=b"", sequence_id=0, publish_time_ms=0
 ).SerializeToString()
@@ -59,7 +62,7 @@ def batches_of(delivery: Delivery, *, may_split: bool, max_bytes: int) -> list[O
     """Return the batches for a delivery. Raises InvalidFrame if the entry cannot be decoded.
 
     `may_split` allows single messages with their own entry ids, which are not ordered like others.
-    A converted batch of more than `max_bytes` is compressed.
+    A converted batch of more than `max_bytes` is compressed, if it then fits.
     """
     _, stored = parse_prefix(delivery.entry)
     header = parse_header(stored)
@@ -96,7 +99,33 @@ def with_gaps(delivery: Delivery, max_bytes: int) -> Outbound:
         parts[index] = b"".join(_described(view, place, view.payload(place)))
     metadata = Metadata(**_batch_fields(view, 0), messages=len(parts))
     batch = _compressed(metadata, b"".join(parts), max_bytes)
+    if len(batch) > max_bytes and view.count == 1:
+        return _single(view, 0, delivery.entry_id, max_bytes)
     return Outbound(delivery.entry_id, batch, len(parts), kept if _GAP in parts else 0)
+
+
+def in_chunks(whole: Outbound, max_bytes: int, name: bytes) -> list[Outbound]:
+    """Cut a single message that is too large for the client into chunks, which the client joins.
+
+    `name` must differ for each delivery. A batch, a chunk and an encrypted message stay whole.
+    """
+    metadata, payload = pulsar.split(memoryview(whole.batch))
+    if len(payload) <= max_bytes and len(whole.batch) <= max_bytes + METADATA_BYTES:
+        return [whole]
+    step = max_bytes - metadata.ByteSize() - CHUNK_FIELDS_BYTES
+    is_opaque = metadata.chunks > 1 or metadata.encryption_keys
+    if metadata.HasField("messages") or is_opaque or step < max_bytes // 2:
+        return [whole]
+    starts, chunks = range(0, len(payload), step), []
+    metadata.chunked_message_id = name
+    metadata.chunks, metadata.chunked_bytes = len(starts), len(payload)
+    for index, start in enumerate(starts):
+        metadata.chunk_index = index
+        entry_id = whole.entry_id | EARLY_CHUNK * (start != starts[-1])
+        chunks.append(
+            Outbound(entry_id, _framed(metadata, bytes(payload[start : start + step])), 1)
+        )
+    return chunks
 
 
 def messages_of(entry: bytes) -> int:
@@ -207,8 +236,10 @@ def _message_fields(view: EntryView, index: int) -> dict[str, Any]:
 
 def _compressed(metadata: Metadata, payload: bytes, max_bytes: int) -> bytes:
     metadata.uncompressed_bytes = len(payload)
-    if len(payload) + metadata.ByteSize() > max_bytes:
-        metadata.compression, payload = ZSTD, compress(payload, Codec.ZSTD)
+    # Clients discard a compressed batch that is still too large.
+    is_large = len(payload) + metadata.ByteSize() > max_bytes
+    if is_large and len(smaller := compress(payload, Codec.ZSTD)) <= max_bytes:
+        metadata.compression, payload = ZSTD, smaller
     return _framed(metadata, payload)
 
 

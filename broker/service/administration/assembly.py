@@ -139,7 +139,7 @@ def administration_of(
         AclAdministration(store, broker.parts.site.level),
         AccessAdministration(broker, store, peer),
         ConnectionAdministration(broker, peer),
-        PolicyView(store, defaults=defaults),
+        PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
         ClusterMembers(store),
         ClusterAdministration(store),
         sharing,

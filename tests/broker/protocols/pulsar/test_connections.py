@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 import sys
 from contextlib import asynccontextmanager
+from random import Random
 
 import aiohttp
 import pytest
@@ -15,6 +16,7 @@ from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
 from demo.ports import LOOPBACK, free_port
 from magnetar import Client
+from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
 from tests.broker.machine import machine
@@ -256,6 +258,23 @@ async def test_the_clients_of_a_listener_s_port_need_not_name_it():
         assert [x.url for x in found] == [
             f"pulsar://{x}" for x in (node.pulsar_address, *listeners.values())
         ]
+
+
+async def test_a_message_above_the_announced_size_comes_in_chunks_of_which_the_last_counts():
+    large = Random(1).randbytes(6 << 20)
+    async with broker() as (node, sdk), connected(node.pulsar_address, log_in=False) as client:
+        max_bytes = (await client.log_in()).max_message_bytes
+        await sdk.admin.policies.set({"max_message_size_bytes": 8 << 20}, topic=TOPIC)
+        await client.subscribe(TOPIC, 1)
+        await (await sdk.create_producer(TOPIC)).send(large)
+
+        (_, early, first), (_, last, second) = [await client.next("deliver") for _ in range(2)]
+
+        assert max(len(first), len(second)) <= max_bytes
+        assert b"".join(split(one)[1] for one in (first, second)) == large
+        for delivered, backlog in ((early, 1), (last, 0)):
+            await client.acknowledge(delivered.message_id)
+            assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages == backlog
 
 
 async def test_without_its_port_the_handler_is_not_imported():

@@ -1,0 +1,93 @@
+"""Records near the limits of a topic and of a request."""
+
+import pytest
+
+from broker.protocols.kafka.apis import PRODUCE, SIZE
+from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.messages import records, topics
+from broker.settings import BrokerLimits, KafkaLimits
+from metadata.levels import GONE_S, LARGE_MESSAGES
+from tenants.policies import MAX_MESSAGE_SIZE_BYTES, MIB, OLD_MAX_MESSAGE_SIZE_BYTES
+from tests.broker.protocols.kafka.conftest import KAFKA
+from tests.broker.protocols.kafka.raw import connected
+from tests.ledger.cluster import until
+from tests.sim.kafka import wire
+
+MAX_BYTES = "max.message.bytes"
+TOPIC_RESOURCE = 2
+
+
+async def reported_limit(raw) -> int:
+    request = topics.DescribeConfigsRequest(
+        [topics.WantedConfigs(TOPIC_RESOURCE, "t", [MAX_BYTES])]
+    )
+    return int((await raw.call(request)).resources[0].configs[0].value)
+
+
+async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
+    limits, value = BrokerLimits(maintenance_interval_s=0.1), bytes(20 * MIB)
+    async with (
+        made.broker("b1", limits=limits, **KAFKA) as node,
+        connected(node.kafka_address) as raw,
+    ):
+        node.broker.parts.level.hold(LARGE_MESSAGES - 1, 0)
+        assert not (await raw.create("t", configs={MAX_BYTES: str(10**9)})).error
+        assert (await raw.produce("t", wire.batch(value))).error == Code.MESSAGE_TOO_LARGE
+        assert 7 * MIB < await reported_limit(raw) <= OLD_MAX_MESSAGE_SIZE_BYTES
+        topic = node.broker.registry.get("persistent://public/default/t-partition-0")
+
+        node.broker.parts.level.hold(LARGE_MESSAGES - 1, GONE_S)
+        await until(lambda: topic.policies.max_message_size_bytes == MAX_MESSAGE_SIZE_BYTES)
+
+        limit = await reported_limit(raw)
+        largest = bytes(limit - (len(wire.batch(value)) - len(value)))
+        assert len(largest) > len(value) and len(batch := wire.batch(largest)) == limit
+        assert (await raw.produce("t", batch)).base_offset == 0
+        assert (await raw.produce("t", wire.batch(bytes(33 * MIB)))).error == Code.MESSAGE_TOO_LARGE
+        assert await raw.values("t") == {0: largest}
+
+
+@pytest.fixture
+async def narrow(made):
+    """A connection whose requests may have 1 MiB, and a topic `t` with four partitions."""
+    async with (
+        made.broker("b1", kafka=KafkaLimits(max_request_bytes=MIB), **KAFKA) as node,
+        connected(node.kafka_address) as client,
+    ):
+        assert not (await client.create("t", 4)).error
+        yield client
+
+
+@pytest.mark.parametrize("version", [PRODUCE.min_version, 3, 8, PRODUCE.max_version])
+async def test_each_batch_of_an_oversized_request_gets_its_own_result(narrow, version):
+    values = [bytes(2 * MIB), b"a" * (MIB // 2), b"b" * (MIB // 2), b"c"]
+    parts = [records.ProducePartition(x, wire.batch(value)) for x, value in enumerate(values)]
+
+    response = await narrow.call(
+        records.ProduceRequest(topics=[records.ProduceTopic("t", parts)]), version
+    )
+
+    errors = [one.error for one in response.topics[0].partitions]
+    assert errors == [Code.MESSAGE_TOO_LARGE, Code.NONE, Code.REQUEST_TIMED_OUT, Code.NONE]
+    assert await narrow.values("t") == {}
+    assert (await narrow.produce("t", wire.batch(values[2]), 2)).base_offset == 0
+
+
+async def test_an_idempotent_producer_cannot_pass_a_skipped_batch(narrow):
+    def batch(value: bytes, sequence: int) -> bytes:
+        return wire.batch(value, producer_id=7, producer_epoch=0, base_sequence=sequence)
+
+    assert (await narrow.produce("t", batch(bytes(2 * MIB), 0))).error == Code.MESSAGE_TOO_LARGE
+
+    assert (await narrow.produce("t", batch(b"x", 1))).error == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+async def test_an_oversized_request_that_ends_early_closes_the_connection(narrow):
+    parts = [records.ProducePartition(x, wire.batch(bytes(x * 2 * MIB))) for x in range(2)]
+    request = records.ProduceRequest(topics=[records.ProduceTopic("t", parts)])
+    frame = wire.request_frame(wire.header_for(request, None), request)[SIZE.size : -100]
+
+    narrow.writer.write(SIZE.pack(len(frame)) + frame)
+
+    with pytest.raises(ConnectionError):
+        await narrow.frame()
