@@ -22,6 +22,7 @@ from tenants.kafka_replicas import replication_factor
 from tenants.policies import (
     INT64_MAX,
     MINUTE_MS,
+    OLD_MAX_MESSAGE_SIZE_BYTES,
     SETTINGS,
     UNLIMITED,
     PolicyValue,
@@ -31,6 +32,7 @@ from tenants.policies import (
 STORED: Final = "kafka_configs"
 DEFAULT_RETENTION_MINUTES: Final = 7 * 24 * 60
 RETENTION_POLICIES: Final = frozenset({"retention_minutes", "retention_bytes"})
+MAX_MESSAGE_BYTES: Final = "max.message.bytes"
 COMPACTION_THRESHOLD_BYTES: Final = 64 << 20
 ENTRY_HEADER_BYTES: Final = 128
 """The most that an entry adds to a batch, which `max.message.bytes` does not count."""
@@ -76,7 +78,7 @@ _MAPPED: Final = {
         _retention_ms,
     ),
     "retention.bytes": _same(_LIMIT, "retention_bytes"),
-    "max.message.bytes": _Mapped(
+    MAX_MESSAGE_BYTES: _Mapped(
         _NUMBER,
         "max_message_size_bytes",
         lambda text: int(text) + ENTRY_HEADER_BYTES,
@@ -240,6 +242,8 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
     def is_in_effect(name: str, text: str) -> bool:
         if (policy := LAG_POLICIES.get(name, "")) in policies.set_for_topic:
             return bool(wanted.get(policy, 0) == getattr(policies, policy))
+        if name == MAX_MESSAGE_BYTES:
+            return _is_size_in_effect(text, policies.max_message_size_bytes)
         return (
             name not in _MAPPED
             or (name == "retention.ms" and is_unretained)
@@ -249,13 +253,29 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
     return {name: text for name, text in stored.items() if is_in_effect(name, text)}
 
 
+@lru_cache(1_024)
+def _is_size_in_effect(text: str, policy_bytes: int) -> bool:
+    wanted_bytes = _policy_value(MAX_MESSAGE_BYTES, text)
+    return policy_bytes in (wanted_bytes, min(wanted_bytes, OLD_MAX_MESSAGE_SIZE_BYTES))
+
+
+def max_batch_bytes(policies: TopicPolicies) -> int:
+    """Return the size of the largest batch that a topic accepts: `max.message.bytes` in force."""
+    max_bytes = policies.max_message_size_bytes - ENTRY_HEADER_BYTES
+    text = parse(policies.kafka_configs).get(MAX_MESSAGE_BYTES)
+    if text is not None and _is_size_in_effect(text, policies.max_message_size_bytes):
+        return min(int(text), max_bytes)
+    return max_bytes
+
+
 def all_configs(policies: TopicPolicies) -> dict[str, str]:
     """Return every config of a topic: as set, or else from its policies, or else the default."""
     derived = {name: str(one.to_config(policies)) for name, one in _MAPPED.items()}
     lags_ms = {name: getattr(policies, policy) for name, policy in LAG_POLICIES.items()}
     derived |= {name: str(lag_ms) for name, lag_ms in lags_ms.items() if lag_ms}
     defaults = {name: default for name, (_, default) in _OTHERS.items()}
-    return dict(sorted((defaults | derived | in_effect(policies)).items()))
+    limit = {MAX_MESSAGE_BYTES: str(max_batch_bytes(policies))}
+    return dict(sorted((defaults | derived | in_effect(policies) | limit).items()))
 
 
 def type_of(name: str, text: str) -> int:
@@ -287,6 +307,6 @@ def broker_configs(policies: TopicPolicies) -> dict[str, str]:
         "default.replication.factor": str(replication_factor(policies)),
         "log.cleanup.policy": topic[CLEANUP_POLICY],
         "log.message.timestamp.type": topic["message.timestamp.type"],
-        "message.max.bytes": topic["max.message.bytes"],
+        "message.max.bytes": topic[MAX_MESSAGE_BYTES],
         "num.partitions": str(max(policies.auto_create_partitions, 1)),
     }

@@ -19,7 +19,7 @@ from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
-from broker.protocols.kafka.configs import produce_rules
+from broker.protocols.kafka.configs import max_batch_bytes, produce_rules
 from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.large_requests import SkippedBatch
@@ -37,6 +37,7 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     MagnetarError,
+    MessageTooLarge,
     NotOwner,
     NotSupported,
     TransactionAborted,
@@ -213,6 +214,11 @@ class Producers:
                 Code.REQUEST_TIMED_OUT,
                 f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
                 " reached a quota or rate limit; try again",
+            )
+        if len(batch.content) > (max_bytes := max_batch_bytes(session.policies)):
+            raise MessageTooLarge(
+                f"the batch is too large: it has {len(batch.content)} bytes; this topic accepts"
+                f" {max_bytes} (config max.message.bytes, or policy max_message_size_bytes)"
             )
         rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
         append_time_ms = now_ms if rules.has_append_times else None

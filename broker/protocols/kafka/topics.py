@@ -115,9 +115,10 @@ class Topics:
             partitions,
             factor or replication_factor(policies),
         )
+        values = configs.all_configs(policies) | (given if only_check else {})
         result.configs = [
             wire.CreatedConfig(key, value, source=SET_FOR_TOPIC if key in given else DEFAULT)
-            for key, value in (configs.all_configs(policies) | given).items()
+            for key, value in values.items()
         ]
 
     async def delete(self, request: wire.DeleteTopicsRequest) -> wire.DeleteTopicsResponse:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from magnetar.sync import Producer
     from magnetar.sync.ticket import Tickets
 
-MAX_LINE_BYTES: Final = 8 << 20
+MAX_LINE_BYTES: Final = 24 << 20
 """The maximum number of bytes to read from one line. No topic accepts a larger message."""
 
 Files = Annotated[

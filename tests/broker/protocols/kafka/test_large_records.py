@@ -31,7 +31,10 @@ async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
         connected(node.kafka_address) as raw,
     ):
         node.broker.parts.level.hold(LARGE_MESSAGES - 1, 0)
-        assert not (await raw.create("t", configs={MAX_BYTES: str(10**9)})).error
+        created = await raw.create("t", configs={MAX_BYTES: str(10**9)})
+        assert (MAX_BYTES, str(await reported_limit(raw))) in [
+            (one.name, one.value) for one in created.configs
+        ]
         assert (await raw.produce("t", wire.batch(value))).error == Code.MESSAGE_TOO_LARGE
         assert 7 * MIB < await reported_limit(raw) <= OLD_MAX_MESSAGE_SIZE_BYTES
         topic = node.broker.registry.get("persistent://public/default/t-partition-0")
@@ -43,8 +46,21 @@ async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
         largest = bytes(limit - (len(wire.batch(value)) - len(value)))
         assert len(largest) > len(value) and len(batch := wire.batch(largest)) == limit
         assert (await raw.produce("t", batch)).base_offset == 0
-        assert (await raw.produce("t", wire.batch(bytes(33 * MIB)))).error == Code.MESSAGE_TOO_LARGE
+        for above in (largest + b"x", bytes(33 * MIB)):
+            assert (await raw.produce("t", wire.batch(above))).error == Code.MESSAGE_TOO_LARGE
         assert await raw.values("t") == {0: largest}
+
+
+@pytest.mark.parametrize("size_bytes", [100, 5_000])
+async def test_a_small_limit_is_exact(made, size_bytes):
+    async with made.broker("b1", **KAFKA) as node, connected(node.kafka_address) as raw:
+        limit = len(batch := wire.batch(bytes(size_bytes)))
+        assert not (await raw.create("t", configs={MAX_BYTES: str(limit)})).error
+
+        assert await reported_limit(raw) == limit
+        assert not (await raw.produce("t", batch)).error
+        above = wire.batch(bytes(size_bytes + 1))
+        assert (await raw.produce("t", above)).error == Code.MESSAGE_TOO_LARGE
 
 
 @pytest.fixture
