@@ -26,7 +26,7 @@ from broker.peers.sharing import Sharing
 from broker.protocols.handler import HandlerContext, ProtocolHandler
 from broker.protocols.http.server import BrokerHttp
 from broker.protocols.rpc.administration.balance_calls import GrpcPeer
-from broker.protocols.rpc.administration.group_calls import send_offsets
+from broker.protocols.rpc.administration.group_calls import send_offsets, send_position
 from broker.protocols.rpc.administration.peers import Peers
 from broker.protocols.rpc.administration.transaction_calls import send_step
 from broker.protocols.rpc.peer_channels import plain_channel, tls_channels
@@ -255,6 +255,7 @@ class BrokerNode:
             forwarder=self._forwarder,
             connect=partial(GrpcPeer, self._peers, self.settings.limits),
             send_offsets=partial(send_offsets, self._peers),
+            send_position=partial(send_position, self._peers),
             send_step=partial(send_step, self._peers),
             open_link=partial(GrpcStream, self._peers),
             dialer=SdkDialer(self._peer_links),

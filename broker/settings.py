@@ -382,7 +382,7 @@ class GroupLimits:
         0.5, 0, 600, "How long an empty group waits for another member after one has joined."
     )
     consumer_session_timeout_s: float = setting(
-        45.0, 0.1, 3_600, "The session timeout of members with `group.protocol=consumer`."
+        45.0, 0.1, 3_600, "The session timeout with `group.protocol=consumer`, and in share groups."
     )
     consumer_heartbeat_interval_s: float = setting(
         2.0, 0.01, 600, "The heartbeat interval of those members."

@@ -25,6 +25,7 @@ Repositories:
 - `compaction`: the part of a topic's record about its compacted messages
 - `layouts`: the partitions that the producers of a resized topic use
 - `subscriptions`: subscriptions to several partitions or topics
+- `share_groups`: the configs and topics of Kafka's share groups
 - `operations`: unfinished operations, such as a seek, on all partitions of a topic
 - `schemas`: the schema history of each topic or other subject
 - `schema_ids`: the schema ids of Confluent's API

@@ -101,6 +101,8 @@ CONVERTED_GROUPS: Final = 13
 """The format version from which a consumer group can have members of both protocols."""
 LARGE_MESSAGES: Final = 13
 """The format version from which topics accept messages of more than 8 MiB."""
+SHARE_GROUPS: Final = 13
+"""The format version that adds the records of Kafka's share groups."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

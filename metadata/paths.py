@@ -22,6 +22,7 @@
     /schema-ids/TENANT/NAMESPACE/id-BB/ID       the schema of an id
     /schema-ids/TENANT/NAMESPACE/state/next     the next id, and the namespace's mode
     /patterns/TENANT/NAMESPACE/KEY              when a pattern subscription began
+    /share-groups/TENANT/NAMESPACE/KEY          the configs and topics of a Kafka share group
     /operations/KEY                             an unfinished operation on all partitions
     /pages/TENANT/NAMESPACE/BB/TOPIC/PAGE       oldest ledgers of a topic that has very many
     /deleted/TENANT/NAMESPACE/BB/TOPIC          a deleted topic's tombstone, for geo-replication
@@ -179,6 +180,14 @@ def subscriptions_of(name: str, created_ms: int) -> str:
 def pattern_subscriptions_of(tenant_name: str, namespace_name: str) -> str:
     """Return the folder of a namespace's pattern subscriptions."""
     return f"/patterns/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+
+
+def share_groups_of(tenant_name: str, namespace_name: str) -> str:
+    return f"/share-groups/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+
+
+def share_group(tenant_name: str, namespace_name: str, name: str) -> str:
+    return f"{share_groups_of(tenant_name, namespace_name)}/{key_of(name)}"
 
 
 def subjects_of(tenant_name: str, namespace_name: str) -> str:

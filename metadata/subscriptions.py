@@ -164,7 +164,7 @@ class SubscriptionRepository:
         return RecordReader("deleted subscriptions", node.value).mapping("deleted_ms"), node.version
 
     async def delete_all(self, topic: PartitionedTopicRecord) -> None:
-        await _delete_folder(self._store, _folder(topic))
+        await delete_folder(self._store, _folder(topic))
 
 
 class PatternSubscriptions:
@@ -195,14 +195,15 @@ class PatternSubscriptions:
             )
 
     async def delete_all(self, tenant: str, namespace: str) -> None:
-        await _delete_folder(self._store, paths.pattern_subscriptions_of(tenant, namespace))
+        await delete_folder(self._store, paths.pattern_subscriptions_of(tenant, namespace))
 
 
 def _folder(topic: PartitionedTopicRecord) -> str:
     return paths.subscriptions_of(topic.name, topic.created_ms)
 
 
-async def _delete_folder(store: MetadataStore, folder: str) -> None:
+async def delete_folder(store: MetadataStore, folder: str) -> None:
+    """Delete a node and its children, which must have none of their own."""
     for path in (*(f"{folder}/{key}" for key in await child_names(store, folder)), folder):
         with contextlib.suppress(NotFound, NotEmpty):
             await delete_settled(store, path)

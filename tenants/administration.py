@@ -35,6 +35,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopic
 from metadata.peers import PeerRepository
 from metadata.schema_ids import SchemaIdRepository
 from metadata.schemas import SchemaRepository
+from metadata.share_groups import ShareGroupRepository
 from metadata.store import MetadataStore
 from metadata.subscriptions import PatternSubscriptions
 from metadata.tenants import (
@@ -113,6 +114,7 @@ class TenantAdministration:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._patterns = PatternSubscriptions(store)
+        self._share_groups = ShareGroupRepository(store)
         self._peers = PeerRepository(store)
         self._marks = DeletionMarks(store)
         self._topics = TopicRepository(store)
@@ -330,7 +332,7 @@ class TenantAdministration:
         await self._delete_orphans(tenant, name)
 
     async def _delete_orphans(self, tenant: str, name: str) -> None:
-        """Delete the pattern subscriptions, schemas and topic policies of a deleted namespace.
+        """Delete a deleted namespace's pattern subscriptions, share groups, schemas and policies.
 
         The cleanup stops early if the namespace is recreated.
         """
@@ -338,6 +340,7 @@ class TenantAdministration:
             await self._namespaces.get(tenant, name)
             return
         await self._patterns.delete_all(tenant, name)
+        await self._share_groups.delete_all(tenant, name)
 
         async def is_gone() -> bool:
             with contextlib.suppress(NotFound):

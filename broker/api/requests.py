@@ -509,6 +509,8 @@ class OpenConsumer:
     """The ordinal at which a new subscription starts. It overrides the other start fields."""
     read_compacted: bool = False
     """If true, the consumer gets only what compaction has kept of the compacted messages."""
+    shares_compacted: bool = False
+    """If true, a shared subscription may have `read_compacted`, as Kafka's share groups need."""
 
 
 @dataclass(frozen=True, slots=True)

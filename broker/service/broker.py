@@ -113,6 +113,7 @@ class Broker:
         self.balancer = parts.balancer
         self.offset_mirror = parts.offset_mirror
         self.by_offset = parts.offset_requests
+        self.shares = parts.share_requests
         self.transactions = parts.transaction_requests
         self.exchanges = parts.exchange_requests
         self.mqtt = parts.mqtt_requests

@@ -12,6 +12,7 @@ from broker.cluster.balance.peer import Connect, unreachable
 from broker.cluster.links.session import OpenLink
 from broker.cluster.ownership.ownership import Probe
 from broker.features.groups.offset_mirror import SendOffsets
+from broker.features.groups.share_requests import SendPosition
 from broker.features.transactions.router import SendStep
 from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerSettings
@@ -61,6 +62,7 @@ class BrokerContext:
     connect: Connect = unreachable
     """Connects to another broker of this cluster, for load balancing and hand-offs."""
     send_offsets: SendOffsets = _cannot_send
+    send_position: SendPosition = _cannot_send
     send_step: SendStep = _cannot_send
     open_link: OpenLink = _cannot_link
     dialer: Dialer = field(default_factory=NoDialer)

@@ -44,6 +44,7 @@ from broker.features.groups.feature import Groups
 from broker.features.groups.offset_mirror import OffsetMirror
 from broker.features.groups.offsets_topic import OffsetsTopic
 from broker.features.groups.requests import OffsetRequests
+from broker.features.groups.share_requests import ShareRequests
 from broker.features.mqtt.context import MqttContext, MqttCounters
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.link_acceptor import accept_mqtt_link
@@ -378,6 +379,7 @@ class BrokerParts:
         )
         self.features.add(Groups, lambda topic: Groups(topic, shared))
         self.offset_requests = OffsetRequests(requests)
+        self.share_requests = ShareRequests(requests, context.store, context.send_position)
 
     def _add_transactions(self, context: BrokerContext, requests: RequestContext) -> None:
         self.transaction_router = router = TransactionRouter(

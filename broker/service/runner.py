@@ -136,6 +136,7 @@ class BrokerRunner:
             cancel()
         self._parts.takeovers.stop()
         self._parts.leaders.stop()
+        self._parts.share_requests.stop()
         self._parts.router.close()
         for link in [*self._parts.mqtt_requests.links.values()]:
             link.close()

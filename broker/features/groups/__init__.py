@@ -15,4 +15,10 @@ coordinator, and its state ledger stores the members and commits.
 - `store`, `records`: what a coordinator stores.
 - `offset_mirror`: copies committed offsets to their partitions.
 - `offsets_topic`: publishes them to `__consumer_offsets`, for Kafka's monitoring tools.
+
+A share group is a shared subscription of each of its topics:
+
+- `share_requests`: authorizes its requests, and finds its record, coordinator and partitions.
+- `share_members`: the members at a coordinator.
+- `share_consumer`: a member at a partition, with the records that are locked to it.
 """

@@ -37,6 +37,8 @@ class Problem(Enum):
         "the group has classic members that cannot be converted, because they need their own"
         " assignor or a broker runs an older release; stop them first"
     )
+    SHARED = "the group is a share group; use another group.id"
+    NOT_SHARED = "the group is a consumer group, not a share group; use another group.id"
     FENCED_EPOCH = "the member's epoch is wrong, and it must join again"
     STALE_EPOCH = "the member's epoch is not the current one"
     UNRELEASED_INSTANCE = "another member with this instance id has not left"

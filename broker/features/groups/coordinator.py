@@ -270,12 +270,13 @@ class Coordinator:
         self._host.touch()
         if not 0 < len(name.encode()) <= MAX_NAME_BYTES:
             raise GroupError(Problem.INVALID_NAME)
-        if creates and not self._exists(name):
+        if creates and not self.exists(name):
             most = max(len(self._groups), len(self._store.groups), len(self._store.commits))
             if most >= self._context.limits.max_groups:
                 raise GroupError(Problem.TOO_LARGE)
 
-    def _exists(self, name: str) -> bool:
+    def exists(self, name: str) -> bool:
+        """Return whether a group has members, a stored generation or commits."""
         return name in self._groups or name in self._store.groups or name in self._store.commits
 
     def _group(self, name: str) -> Group | AssignedGroup:
@@ -433,7 +434,7 @@ class Coordinator:
     def describe(self, name: str) -> GroupDescription | AssignedDescription:
         """Return a group's state and members. Raises GroupError if it does not exist."""
         self._check_request(name)
-        if not self._exists(name):
+        if not self.exists(name):
             raise GroupError(Problem.NOT_FOUND)
         return self._group(name).describe()
 

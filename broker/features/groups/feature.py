@@ -14,6 +14,7 @@ from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET, MirroredOffset
 from broker.features.groups.coordinator import Coordinator, GroupContext
 from broker.features.groups.records import GroupPositioned, GroupRecord, OffsetsPending
+from broker.features.groups.share_members import ShareMembers
 from broker.features.groups.store import GroupStore
 from broker.topic.feature import TopicFeature
 from broker.topic.on_done import done
@@ -38,6 +39,7 @@ class Groups(TopicFeature):
         self._store = GroupStore()
         self.positions: dict[str, GroupPositioned] = {}
         self.coordinator: Coordinator | None = None
+        self.share_members = ShareMembers(context.limits, context.clock)
 
     def open_coordinator(self) -> Coordinator:
         """Return the coordinator of the groups that this internal topic stores."""
@@ -79,7 +81,7 @@ class Groups(TopicFeature):
 
     @property
     def in_use(self) -> bool:
-        return self.coordinator is not None and self.coordinator.in_use
+        return bool(self.share_members or (self.coordinator and self.coordinator.in_use))
 
     @property
     def prevents_deletion(self) -> str:

@@ -32,6 +32,8 @@ The sessions:
 - `acls`: describes, creates and deletes ACLs.
 - `groups`, `consumers`: the members of classic groups, and of those that the coordinator assigns.
 - `commits`: the offsets of groups.
+- `share_groups`, `share_fetch`, `share_offsets`: the members, records and offsets of share groups.
+- `share_configs`, `share_subscriptions`: their configs, and the subscriptions that they are.
 - `transactions`: producer ids, and the transactions of producers.
 - `users`: describes and changes the SCRAM credentials of users.
 """

@@ -23,6 +23,7 @@ from broker.protocols.kafka.messages import (
     maintenance,
     quotas,
     records,
+    shares,
     topics,
     users,
 )
@@ -157,6 +158,15 @@ APIS: Final = {
             cluster.DescribeTopicPartitionsRequest,
             cluster.DescribeTopicPartitionsResponse,
         ),
+        Api(
+            76, 1, 1, 0, shares.ShareGroupHeartbeatRequest, consumers.ConsumerGroupHeartbeatResponse
+        ),
+        Api(77, 1, 1, 0, shares.ShareGroupDescribeRequest, shares.ShareGroupDescribeResponse),
+        Api(78, 1, 2, 0, shares.ShareFetchRequest, shares.ShareFetchResponse),
+        Api(79, 1, 2, 0, shares.ShareAcknowledgeRequest, shares.ShareAcknowledgeResponse),
+        Api(90, 0, 1, 0, shares.DescribeOffsetsRequest, shares.DescribeOffsetsResponse),
+        Api(91, 0, 0, 0, shares.AlterOffsetsRequest, shares.AlterOffsetsResponse),
+        Api(92, 0, 0, 0, shares.DeleteOffsetsRequest, shares.DeleteOffsetsResponse),
     )
 }
 

@@ -14,11 +14,13 @@ from broker.access.rules import LOOKUP, Resource
 from broker.api.connection import Connection, TenantUse
 from broker.api.internal_topics import stores_state
 from broker.api.requests import SYSTEM, Principal, TopicDescription
+from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.coordinator import Coordinator
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import API_VERSIONS, Header
 from broker.protocols.kafka.errors import FAILURES
+from broker.protocols.kafka.messages.groups import JoinGroupRequest
 from broker.service.administration.requests import AdministrationApi, AuditEntry
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
@@ -90,7 +92,13 @@ class Client:
 
     async def coordinator(self, group: str, acl_operation: str = "") -> Coordinator:
         """Authorize the use of a group, and return its coordinator, which must be this broker."""
-        return await self.requests.coordinator(self.principal, self.namespace, group, acl_operation)
+        namespace = self.namespace
+        found = await self.requests.coordinator(self.principal, namespace, group, acl_operation)
+        may_create = not (acl_operation or found.exists(group))
+        if may_create and await self.broker.shares.is_share_group(namespace, group):
+            is_join = self.header.api.request is JoinGroupRequest
+            raise GroupError(Problem.INCONSISTENT_PROTOCOL if is_join else Problem.SHARED)
+        return found
 
     def audited(self, action: str) -> AbstractContextManager[None]:
         """Return a context that writes an action on this namespace to the audit log."""

@@ -34,12 +34,16 @@ from broker.protocols.kafka.messages import (
     maintenance,
     quotas,
     records,
+    shares,
     topics,
     users,
 )
 from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Pending, Producers
 from broker.protocols.kafka.quotas import Quotas
+from broker.protocols.kafka.share_fetch import ShareSessions
+from broker.protocols.kafka.share_groups import ShareGroups
+from broker.protocols.kafka.share_offsets import ShareOffsets
 from broker.protocols.kafka.topics import Topics
 from broker.protocols.kafka.transactions import Transactions
 from broker.protocols.kafka.users import Users
@@ -98,7 +102,9 @@ class KafkaConnection(asyncio.Protocol):
         self._client.listener = listener_of(self._context.broker, transport)
         self._login = Login(self._client)
         self._producers = Producers(self._client, self._respond)
+        self._shares = ShareSessions(self._client)
         self._handlers = _handlers(self._client, self._login, self._producers)
+        self._handlers |= _share_handlers(self._client, self._shares)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
             self._serve(), name=f"Kafka client {connection.address}"
@@ -152,6 +158,7 @@ class KafkaConnection(asyncio.Protocol):
         self._idle.cancel()
         self._respond()
         self._producers.close()
+        self._shares.close()
         self._client.closed()
         self._context.broker.connections.remove(self._client.connection)
         if self._is_lost:
@@ -350,4 +357,17 @@ def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, 
         txn.EndTxnRequest: transactions.end,
         txn.DescribeTransactionsRequest: transactions.describe,
         txn.ListTransactionsRequest: transactions.list_all,
+    }
+
+
+def _share_handlers(client: Client, sessions: ShareSessions) -> dict[type, Handle]:
+    members, offsets = ShareGroups(client), ShareOffsets(client)
+    return {
+        shares.ShareGroupHeartbeatRequest: members.heartbeat,
+        shares.ShareGroupDescribeRequest: members.describe,
+        shares.ShareFetchRequest: sessions.fetch,
+        shares.ShareAcknowledgeRequest: sessions.acknowledge,
+        shares.DescribeOffsetsRequest: offsets.describe,
+        shares.AlterOffsetsRequest: offsets.alter,
+        shares.DeleteOffsetsRequest: offsets.delete,
     }

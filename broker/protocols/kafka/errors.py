@@ -10,6 +10,7 @@ from broker.api.refusal import own_code
 from broker.api.request_limits import shortened
 from broker.api.requests import ChecksumMismatch, NotPermitted, OffsetOutOfRange
 from broker.features.groups.api import GroupError, Problem
+from broker.features.groups.share_consumer import NotLocked
 from broker.features.transactions.api import StillEnding, UnknownProducer
 from broker.topic.publishing.strict_ids import OutOfOrder, StaleEpoch
 from magnetar import errors
@@ -19,6 +20,7 @@ from tenants.errors import PolicyError
 class Code(IntEnum):
     """An error code of Kafka's protocol."""
 
+    UNKNOWN_SERVER_ERROR = -1
     NONE = 0
     OFFSET_OUT_OF_RANGE = 1
     CORRUPT_MESSAGE = 2
@@ -88,7 +90,11 @@ class Code(IntEnum):
     STALE_MEMBER_EPOCH = 113
     MISMATCHED_ENDPOINT_TYPE = 114
     UNSUPPORTED_ENDPOINT_TYPE = 115
+    INVALID_RECORD_STATE = 121
+    SHARE_SESSION_NOT_FOUND = 122
+    INVALID_SHARE_SESSION_EPOCH = 123
     INVALID_REGULAR_EXPRESSION = 128
+    SHARE_SESSION_LIMIT_REACHED = 133
 
 
 FAILURES: Final = (errors.MagnetarError, TimeoutError)
@@ -160,6 +166,24 @@ PENDING_OFFSETS: Final[Codes] = {
     errors.InvalidArgument: Code.INVALID_COMMIT_OFFSET_SIZE,
     errors.TransactionAborted: Code.INVALID_PRODUCER_EPOCH,
 }
+SHARE_GROUPS: Final[Codes] = {
+    **GROUPS,
+    errors.NotSupported: Code.UNSUPPORTED_VERSION,
+    errors.InvalidArgument: Code.GROUP_MAX_SIZE_REACHED,
+    errors.ResourceInUse: Code.NON_EMPTY_GROUP,
+}
+SHARE_SESSIONS: Final[Codes] = {
+    NotPermitted: Code.GROUP_AUTHORIZATION_FAILED,
+    errors.NotSupported: Code.UNSUPPORTED_VERSION,
+    Exception: Code.NOT_LEADER_OR_FOLLOWER,
+}
+SHARE_RECORDS: Final[Codes] = {
+    **READING,
+    NotLocked: Code.INVALID_RECORD_STATE,
+    errors.ConsumerBusy: Code.UNKNOWN_SERVER_ERROR,  # clients log it, and try again
+    errors.InvalidArgument: Code.UNKNOWN_SERVER_ERROR,
+}
+GROUP_CONFIGS: Final[Codes] = {**ADMINISTRATION, NotPermitted: Code.GROUP_AUTHORIZATION_FAILED}
 FINDING_TRANSACTIONS: Final[Codes] = {
     NotPermitted: Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
     errors.InvalidArgument: Code.INVALID_REQUEST,
@@ -194,6 +218,8 @@ _PROBLEMS: Final = {
     Problem.ILLEGAL_GENERATION: Code.ILLEGAL_GENERATION,
     Problem.REBALANCING: Code.REBALANCE_IN_PROGRESS,
     Problem.OTHER_KIND: Code.GROUP_ID_NOT_FOUND,
+    Problem.SHARED: Code.GROUP_ID_NOT_FOUND,
+    Problem.NOT_SHARED: Code.GROUP_ID_NOT_FOUND,
     Problem.FENCED_EPOCH: Code.FENCED_MEMBER_EPOCH,
     Problem.STALE_EPOCH: Code.STALE_MEMBER_EPOCH,
     Problem.UNRELEASED_INSTANCE: Code.UNRELEASED_INSTANCE_ID,

@@ -21,6 +21,7 @@ from broker.features.groups.api import (
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, code_of
 from broker.protocols.kafka.messages import groups as wire
+from broker.protocols.kafka.share_groups import ShareGroups
 from magnetar.errors import InvalidTopicName, TopicNotFound
 from tenants.acl_index import DELETE, DESCRIBE
 
@@ -144,17 +145,18 @@ class Groups:
         return wire.DescribedGroup(group=group, state="Dead")
 
     async def list(self, request: wire.ListGroupsRequest) -> wire.ListGroupsResponse:
-        """List the namespace's groups of both protocols, filtered by state and type."""
+        """List the namespace's groups of all types, filtered by state and type."""
         client = self._client
         states, types = ({*map(str.lower, texts)} for texts in (request.states, request.types))
         try:
             found = await client.requests.list_groups(client.principal, client.namespace)
+            shared = await ShareGroups(client).list()
         except FAILURES as error:
             return wire.ListGroupsResponse(error=code_of(error, FINDING))
         return wire.ListGroupsResponse(
             groups=[
                 one
-                for one in map(_listed, found)
+                for one in (*map(_listed, found), *shared)
                 if (not states or one.state.lower() in states)
                 and (not types or one.group_type in types)
             ]
@@ -165,6 +167,11 @@ class Groups:
         for one in results:
             try:
                 coordinator = await self._client.coordinator(one.group, DELETE)
+                if await self._client.broker.shares.is_share_group(
+                    self._client.namespace, one.group
+                ):
+                    one.error = await ShareGroups(self._client).delete(one.group)
+                    continue
                 with self._client.audited(f"delete consumer group {one.group!r:.300}"):
                     await coordinator.delete(one.group)
             except FAILURES as error:

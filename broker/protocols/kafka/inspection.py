@@ -95,11 +95,12 @@ class Inspection:
     async def list_config_resources(
         self, request: wire.ListConfigResourcesRequest
     ) -> wire.ListConfigResourcesResponse:
-        """Return the topics and the brokers. Version 0 asks only for metrics, which have none."""
+        """Return the topics, brokers and groups. Version 0 asks for metrics, which have none."""
         client = self._client
         kinds = {*(request.kinds or _KINDS)} if client.header.version else {CLIENT_METRICS}
         try:
             names = await topics_of_cluster(client, DESCRIBE_CONFIGS)
+            groups = await client.broker.shares.with_configs(client.namespace)
         except FAILURES as error:
             return wire.ListConfigResourcesResponse(error=code_of(error, ACLS))
         if not kinds <= {*_KINDS}:
@@ -107,4 +108,5 @@ class Inspection:
         nodes = nodes_of(client.broker.directory.all(), client.listener).values()
         found = [wire.ConfigResource(one.local, TOPIC) for one in names]
         found += [wire.ConfigResource(str(one.node_id), BROKER) for one in nodes]
+        found += [wire.ConfigResource(one, GROUP) for one in groups]
         return wire.ListConfigResourcesResponse(resources=[x for x in found if x.kind in kinds])

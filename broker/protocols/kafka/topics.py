@@ -14,6 +14,7 @@ from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.configs import Configs
 from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import topics as wire
+from broker.protocols.kafka.share_configs import GROUP, alter_group_configs, describe_group_configs
 from broker.service.administration.requests import AdministrationApi
 from magnetar.abridge import quoted
 from magnetar.errors import ResourceExists, TopicNotFound
@@ -173,6 +174,9 @@ class Topics:
             wire.DescribedResource(kind=one.kind, name=one.name) for one in request.resources
         ]
         for wanted, result in zip(request.resources, results, strict=True):
+            if wanted.kind == GROUP:
+                await describe_group_configs(self._client, wanted, result)
+                continue
             try:
                 values, own = await self._configs(wanted)
             except FAILURES as error:
@@ -236,6 +240,8 @@ class Topics:
         change: Callable[[TopicPolicies], Configs],
         only_check: bool,
     ) -> wire.AlteredResource:
+        if resource.kind == GROUP:
+            return await alter_group_configs(self._client, resource, only_check)
         client, result = self._client, wire.AlteredResource(kind=resource.kind, name=resource.name)
         try:
             name = self._topic(resource.kind, resource.name)

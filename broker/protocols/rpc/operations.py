@@ -152,6 +152,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "HandOffTopic": "brokers.move_topic",
     "TakeOverTopic": "brokers.move_topic",
     "MirrorOffsets": "topics.operate",
+    "PositionShareGroup": "topics.operate",
     "StepTransaction": "topics.operate",
     "ListBookies": "cluster.get",
     "ListUnclaimed": "ledgers.list",

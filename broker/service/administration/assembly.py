@@ -155,6 +155,7 @@ def administration_of(
         broker.schemas,
         SubjectContext(store, broker.schemas, broker.access, clock),
         broker.offset_mirror,
+        broker.shares,
         broker.transaction_router,
         ExchangeAdministration(broker.exchanges, catalog),
         RoutedHalfMessages(routing),

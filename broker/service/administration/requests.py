@@ -14,6 +14,7 @@ from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.cluster.balance.balancer import Balancer
 from broker.features.groups.offset_mirror import OffsetMirror
+from broker.features.groups.share_requests import ShareRequests
 from broker.features.transactions.router import TransactionRouter
 from broker.peers.sharing import Sharing
 from broker.schemas.confluent.subjects import SubjectContext
@@ -82,6 +83,7 @@ class AdministrationApi:
     schemas: SchemaRegistry
     subjects: SubjectContext
     offset_mirror: OffsetMirror
+    shares: ShareRequests
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
     half_messages: RoutedHalfMessages

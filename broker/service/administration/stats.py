@@ -243,7 +243,7 @@ def stats_of(
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
-    dropped = topic.quota.evicted.get(name, 0)
+    dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
     return SubscriptionStats(

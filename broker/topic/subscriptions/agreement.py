@@ -65,7 +65,8 @@ def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) 
         return
     if not TopicName.parse(request.topic).persistent:
         raise InvalidArgument(f"read_compacted needs a persistent topic, not {request.topic}")
-    if request.kind not in (SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER):
+    is_single = request.kind in (SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER)
+    if not (is_single or request.shares_compacted):
         raise InvalidArgument(
             "read_compacted needs an exclusive or failover subscription, not a"
             f" {request.kind.name.lower()} one"

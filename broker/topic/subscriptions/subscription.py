@@ -239,6 +239,8 @@ class Subscription:
         self._closed = False
         self._recalled = False
         self.dead_lettered_messages = 0
+        self.exhausted_messages = 0
+        """The messages that a share group has dropped at its limit of deliveries."""
         self.forward_plans: dict[str, ForwardPlanned] = {}
         """For each target topic, the unconfirmed batch of dead letters or redriven messages.
 

@@ -614,6 +614,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.FromString,
                 _registered_method=True)
+        self.PositionShareGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/PositionShareGroup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PositionShareGroupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PositionShareGroupReply.FromString,
+                _registered_method=True)
         self.StepTransaction = channel.unary_unary(
                 '/magnetar.v1.Admin/StepTransaction',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.StepTransactionRequest.SerializeToString,
@@ -1392,6 +1397,13 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PositionShareGroup(self, request, context):
+        """Between brokers. Returns the position of a share group in a partition, and can move it first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def StepTransaction(self, request, context):
         """Between brokers. Applies a step of a transaction at its coordinator or its participants.
         """
@@ -2006,6 +2018,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.MirrorOffsets,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.SerializeToString,
+            ),
+            'PositionShareGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.PositionShareGroup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PositionShareGroupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PositionShareGroupReply.SerializeToString,
             ),
             'StepTransaction': grpc.unary_unary_rpc_method_handler(
                     servicer.StepTransaction,
@@ -5165,6 +5182,33 @@ class Admin:
             '/magnetar.v1.Admin/MirrorOffsets',
             magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PositionShareGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/PositionShareGroup',
+            magnetar_dot_wire_dot_admin__pb2.PositionShareGroupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PositionShareGroupReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -206,6 +206,8 @@ class AdminStub:
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     MirrorOffsets: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]
     """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
+    PositionShareGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PositionShareGroupRequest, _admin_pb2.PositionShareGroupReply]
+    """Between brokers. Returns the position of a share group in a partition, and can move it first."""
     StepTransaction: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StepTransactionRequest, _admin_pb2.StepTransactionReply]
     """Between brokers. Applies a step of a transaction at its coordinator or its participants."""
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
@@ -388,6 +390,8 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     MirrorOffsets: _aio.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]  # type: ignore[assignment]
     """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
+    PositionShareGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.PositionShareGroupRequest, _admin_pb2.PositionShareGroupReply]  # type: ignore[assignment]
+    """Between brokers. Returns the position of a share group in a partition, and can move it first."""
     StepTransaction: _aio.UnaryUnaryMultiCallable[_admin_pb2.StepTransactionRequest, _admin_pb2.StepTransactionReply]  # type: ignore[assignment]
     """Between brokers. Applies a step of a transaction at its coordinator or its participants."""
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
@@ -1263,6 +1267,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.MirrorOffsetsReply, _abc.Awaitable[_admin_pb2.MirrorOffsetsReply]]:
         """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
+
+    @_abc_1.abstractmethod
+    def PositionShareGroup(
+        self,
+        request: _admin_pb2.PositionShareGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PositionShareGroupReply, _abc.Awaitable[_admin_pb2.PositionShareGroupReply]]:
+        """Between brokers. Returns the position of a share group in a partition, and can move it first."""
 
     @_abc_1.abstractmethod
     def StepTransaction(

@@ -1,10 +1,11 @@
-"""The server and client sides of the gRPC call that copies committed offsets between brokers."""
+"""The server and client sides of the gRPC calls between brokers about the offsets of groups."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from broker.features.groups.api import MirroredOffset
+from broker.features.groups.share_requests import SharePosition
 from broker.protocols.rpc.administration.peers import Peers
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.transport import invoke
@@ -15,6 +16,7 @@ from metadata.brokers import BrokerRegistration
 class GroupCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._mirror = administration.offset_mirror
+        self._shares = administration.shares
 
     async def MirrorOffsets(
         self, request: pb.MirrorOffsetsRequest, reply: pb.MirrorOffsetsReply
@@ -32,6 +34,22 @@ class GroupCalls:
         done = await self._mirror.receive(offsets)
         reply.done.extend(done)
         reply.offsets.extend(offsets[index].offset for index in done)  # for release 0.3
+
+    async def PositionShareGroup(
+        self, request: pb.PositionShareGroupRequest, reply: pb.PositionShareGroupReply
+    ) -> None:
+        offset = request.offset if request.HasField("offset") else None
+        found = await self._shares.position_here(request.topic, request.group, offset)
+        reply.start_offset, reply.backlog_messages = found
+
+
+async def send_position(
+    peers: Peers, broker: BrokerRegistration, topic: str, group: str, offset: int | None
+) -> SharePosition:
+    request = pb.PositionShareGroupRequest(topic=topic, group=group, offset=offset)
+    transport = peers.transport(str(broker.address))
+    reply = await invoke(transport, "PositionShareGroup", request, pb.PositionShareGroupReply)
+    return SharePosition(reply.start_offset, reply.backlog_messages)
 
 
 async def send_offsets(

@@ -74,6 +74,7 @@ UNAUDITED = frozenset(
         "GetReachedEpoch",
         "TakeOverTopic",
         "MirrorOffsets",
+        "PositionShareGroup",
         "StepTransaction",
         "DecideScheduled",
         "PublishToExchange",
@@ -81,9 +82,10 @@ UNAUDITED = frozenset(
 )
 """The methods that change state but get no entry of their own in the audit log.
 
-ShareSettings logs its changes itself. PrepareOperation and ApplyOperation are steps of calls that
-are already audited. TakeOverTopic is a step of a lookup. MirrorOffsets and StepTransaction are
-steps of a commit. PublishToExchange and DecideScheduled are left out like every publish.
+ShareSettings logs its changes itself. PrepareOperation, ApplyOperation and PositionShareGroup are
+steps of calls that are already audited. TakeOverTopic is a step of a lookup. MirrorOffsets and
+StepTransaction are steps of a commit. PublishToExchange and DecideScheduled are left out like every
+publish.
 """
 SECRET_FIELDS = frozenset(
     {

@@ -1,0 +1,213 @@
+"""The members of share groups, and the listing and deletion of these groups."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from broker.api.refusal import Refusal
+from broker.features.groups.api import (
+    JOINING,
+    LEAVING,
+    GroupError,
+    GroupState,
+    Problem,
+    SubscribedTopic,
+)
+from broker.features.groups.share_members import ShareMember, ShareMembers
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, Code, described
+from broker.protocols.kafka.messages import consumers
+from broker.protocols.kafka.messages import shares as wire
+from broker.protocols.kafka.messages.groups import ListedGroup
+from broker.protocols.kafka.rights import authorized_operations
+from broker.protocols.kafka.share_configs import HEARTBEAT_INTERVAL, SESSION_TIMEOUT, configs_of
+from broker.protocols.kafka.share_subscriptions import MAX_TOPICS, subscribe, unsubscribe
+from magnetar.errors import InvalidTopicName
+from tenants.acl_index import DELETE, DESCRIBE
+
+SHARE: Final = "share"
+ASSIGNOR: Final = "simple"
+MAX_MEMBER_ID_CHARACTERS: Final = 36
+MAX_TEXT_CHARACTERS: Final = 255
+"""The limit for a member's client id, its rack and the name of each of its topics."""
+
+
+def check_member_id(member_id: str | None) -> str:
+    """Return the id that a member has chosen. Raises Refusal if it is invalid."""
+    if not member_id or not member_id.strip() or len(member_id) > MAX_MEMBER_ID_CHARACTERS:
+        raise Refusal(
+            Code.INVALID_REQUEST,
+            f"invalid member id; use 1 to {MAX_MEMBER_ID_CHARACTERS} characters",
+        )
+    return member_id
+
+
+class ShareGroups:
+    """Handles ShareGroupHeartbeat and ShareGroupDescribe, and lists and deletes share groups."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._shares = client.broker.shares
+
+    async def heartbeat(
+        self, request: wire.ShareGroupHeartbeatRequest
+    ) -> consumers.ConsumerGroupHeartbeatResponse:
+        """Let a member join, stay or leave, and return its assignment unless it knows that."""
+        client, group = self._client, request.group
+        try:
+            _check(request)
+            members = await self._shares.members(client.principal, client.namespace, group)
+            await self._check_topics(request.topics or ())
+            if request.epoch != JOINING and not members.group(group).members:
+                await self._check_exists(group)
+            if request.epoch != LEAVING:
+                return await self._stay(members, request)
+            members.leave(group, request.member_id)
+        except FAILURES as error:
+            return consumers.ConsumerGroupHeartbeatResponse(0, *described(error, SHARE_GROUPS))
+        return consumers.ConsumerGroupHeartbeatResponse(member_id=request.member_id, epoch=LEAVING)
+
+    async def _stay(
+        self, members: ShareMembers, request: wire.ShareGroupHeartbeatRequest
+    ) -> consumers.ConsumerGroupHeartbeatResponse:
+        client, group = self._client, request.group
+        before = members.check(group, request.member_id, request.epoch)
+        wanted = before.wanted if request.topics is None else tuple(sorted({*request.topics}))
+        await self._check_topics(wanted)
+        names = self._valid(wanted)
+        topics = await client.existing(names)
+        record = await self._shares.record(
+            client.namespace, group, may_be_stale=bool(request.epoch)
+        )
+        await subscribe(client, record, names, topics)
+        rack = before.rack if request.rack is None else request.rack[:MAX_TEXT_CHARACTERS]
+        member = ShareMember(
+            request.member_id,
+            request.epoch,
+            client.header.client_id[:MAX_TEXT_CHARACTERS],
+            f"/{client.address.host}",
+            rack,
+            wanted,
+            {
+                client.topic_id(x): SubscribedTopic(name, len(x.indexes))
+                for name, x in topics.items()
+            },
+        )
+        configs = configs_of(client, record)
+        epoch, must_tell = members.heartbeat(group, member, configs.number(SESSION_TIMEOUT) / 1000)
+        response = consumers.ConsumerGroupHeartbeatResponse(
+            member_id=member.member_id, epoch=epoch, interval_ms=configs.number(HEARTBEAT_INTERVAL)
+        )
+        if must_tell or request.topics is not None:
+            response.assignment = consumers.NewAssignment(
+                [consumers.Partitions(key, range(x.partitions)) for key, x in member.topics.items()]
+            )
+        return response
+
+    def _valid(self, names: Iterable[str]) -> list[str]:
+        found = []
+        for name in names:
+            with suppress(InvalidTopicName):
+                found.append(self._client.name_of(name).local)
+        return found
+
+    async def _check_topics(self, names: Iterable[str]) -> None:
+        if await self._client.refused(names, DESCRIBE):
+            raise Refusal(
+                Code.TOPIC_AUTHORIZATION_FAILED,
+                "the client may not describe a topic of the group; it needs a grant or an ACL",
+            )
+
+    async def _check_exists(self, group: str) -> None:
+        if not await self._shares.is_share_group(self._client.namespace, group):
+            raise GroupError(Problem.NOT_FOUND)
+
+    async def describe(
+        self, request: wire.ShareGroupDescribeRequest
+    ) -> wire.ShareGroupDescribeResponse:
+        """Describe share groups. Any other group gets GROUP_ID_NOT_FOUND."""
+        results = []
+        for group in dict.fromkeys(request.groups):
+            try:
+                found = await self._describe(group)
+                if request.with_operations:
+                    resource = self._client.namespace.with_group(group)
+                    found.operations = await authorized_operations(self._client, resource)
+                results.append(found)
+            except FAILURES as error:
+                results.append(wire.DescribedShareGroup(*described(error, SHARE_GROUPS), group))
+        return wire.ShareGroupDescribeResponse(groups=results)
+
+    async def _describe(self, name: str) -> wire.DescribedShareGroup:
+        client = self._client
+        members = await self._shares.members(client.principal, client.namespace, name, DESCRIBE)
+        await self._check_exists(name)
+        group = members.group(name)
+        found = [*group.members.values()]
+        await self._check_topics(topic.name for one in found for topic in one.topics.values())
+        epochs = group.epoch, group.epoch
+        return wire.DescribedShareGroup(
+            0, None, name, _state(len(found)), *epochs, ASSIGNOR, [*map(_described, found)]
+        )
+
+    async def list(self) -> Collection[ListedGroup]:
+        """Return the share groups that this broker coordinates, and the client may describe."""
+        found = await self._shares.list_groups(self._client.principal, self._client.namespace)
+        return [ListedGroup(name, SHARE, _state(count), SHARE) for name, count in found.items()]
+
+    async def delete(self, group: str) -> Code:
+        """Delete a share group that has no members, with its subscriptions but not its configs."""
+        client = self._client
+        try:
+            members = await self._shares.members(client.principal, client.namespace, group, DELETE)
+            if members.group(group).members:
+                raise GroupError(Problem.NOT_EMPTY)
+            with client.audited(f"delete share group {group!r:.300}"):
+                record = await self._shares.record(client.namespace, group)
+                await unsubscribe(client, group, record.topics)
+                record = await self._shares.change(
+                    client.namespace, group, lambda one: replace(one, exists=bool(one.topics))
+                )
+                if record.exists:  # a member has joined meanwhile
+                    raise GroupError(Problem.NOT_EMPTY)
+        except FAILURES as error:
+            return described(error, SHARE_GROUPS)[0]
+        return Code.NONE
+
+
+def _check(request: wire.ShareGroupHeartbeatRequest) -> None:
+    check_member_id(request.member_id)
+    if not request.group.strip() or request.rack == "" or request.epoch < LEAVING:
+        raise Refusal(Code.INVALID_REQUEST, "the group or the rack is empty, or the epoch invalid")
+    names = request.topics or ()
+    if request.epoch == JOINING and not names:
+        raise Refusal(Code.INVALID_REQUEST, "a new member needs topics")
+    if len(names) > MAX_TOPICS or any(len(one) > MAX_TEXT_CHARACTERS for one in names):
+        raise Refusal(
+            Code.INVALID_REQUEST,
+            f"a member may subscribe to {MAX_TOPICS:,} topics, with names of at most"
+            f" {MAX_TEXT_CHARACTERS} characters",
+        )
+
+
+def _state(members: int) -> str:
+    return GroupState.STABLE.value if members else GroupState.EMPTY.value
+
+
+def _described(member: ShareMember) -> wire.DescribedShareMember:
+    assignment = [
+        consumers.NamedPartitions(topic_id, one.name, range(one.partitions))
+        for topic_id, one in member.topics.items()
+    ]
+    return wire.DescribedShareMember(
+        member.member_id,
+        member.rack,
+        member.epoch,
+        member.client_id,
+        member.host,
+        member.wanted,
+        consumers.NamedAssignment(assignment),
+    )

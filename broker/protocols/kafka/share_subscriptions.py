@@ -1,0 +1,128 @@
+"""Creates and deletes the subscriptions of a share group, and keeps its record up to date."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
+from typing import Final
+
+from broker.access.rules import CONSUME, Resource
+from broker.api.refusal import Refusal
+from broker.api.requests import SYSTEM, InitialPosition, TopicDescription
+from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.share_configs import configs_of
+from broker.service.administration.local_subscriptions import has_consumers
+from broker.service.administration.requests import AdministrationApi
+from magnetar import enums
+from magnetar.errors import ResourceExists, SubscriptionNotFound, TopicNotFound
+from magnetar.topic import TopicName
+from metadata.share_groups import NO_TOPIC, ShareGroupRecord
+
+MAX_TOPICS: Final = 1_000
+"""The limit per group, whose one metadata record names all its topics."""
+
+
+async def subscribe(
+    client: Client,
+    record: ShareGroupRecord,
+    wanted: Collection[str],
+    topics: Mapping[str, TopicDescription],
+) -> None:
+    """Create the group, and its subscription of each wanted topic that the client may consume.
+
+    `topics` are the wanted ones that exist. All partitions get the subscription before a member
+    gets any of them. A topic that was created after the group had subscribed to its name is
+    consumed from its first record.
+    """
+    if record.exists and not await _changes(client, record, wanted, topics):
+        return
+    shares, group = client.broker.shares, record.name
+    record = await shares.record(client.namespace, group)
+    changes, gone = await _changes(client, record, wanted, topics), set[str]()
+    if len({*record.topics, *changes}) > MAX_TOPICS:
+        gone = {*record.topics} - {*wanted, *await client.existing(record.topics)}
+        if len({*record.topics, *changes} - gone) > MAX_TOPICS:
+            raise Refusal(
+                Code.GROUP_MAX_SIZE_REACHED,
+                f"the share group has too many topics: the limit is {MAX_TOPICS:,}; delete its"
+                " offsets of unused topics",
+            )
+    # The record precedes the subscriptions, so that its limit refuses a group without any.
+    await shares.change(client.namespace, group, lambda stored: replace(stored, exists=True))
+    for name in sorted(changes.keys() & topics.keys()):
+        await create_subscription(client, record, topics[name])
+    await _change_topics(client, group, changes, gone)
+
+
+async def create_subscription(
+    client: Client, record: ShareGroupRecord, topic: TopicDescription
+) -> None:
+    """Give all partitions of a topic the group's subscription, unless they have it."""
+    initial, time_ms = configs_of(client, record).start(client.broker.clock.wall_ms())
+    where = time_ms or enums.InitialPosition.Latest
+    is_later_topic = record.topics.get(topic.name.local, topic.created_ms) != topic.created_ms
+    if is_later_topic or initial is InitialPosition.EARLIEST:
+        where = enums.InitialPosition.Earliest
+    async with _administration(client, "subscriptions.create", topic.name) as api:
+        with suppress(ResourceExists):
+            await api.topics.subscriptions.create(topic.name.full, record.name, where)
+
+
+async def _changes(
+    client: Client,
+    record: ShareGroupRecord,
+    wanted: Collection[str],
+    topics: Mapping[str, TopicDescription],
+) -> dict[str, int]:
+    """Return the entries that `record.topics` lacks, for the topics that the client may consume."""
+    changes = {name: NO_TOPIC for name in wanted if name not in record.topics}
+    changes |= {
+        name: one.created_ms
+        for name, one in topics.items()
+        if record.topics.get(name) != one.created_ms
+    }
+    allows = client.broker.access.allows
+    return {
+        name: created_ms
+        for name, created_ms in changes.items()
+        if await allows(client.principal, CONSUME, Resource.of(client.name_of(name), record.name))
+    }
+
+
+async def unsubscribe(client: Client, group: str, names: Collection[str]) -> None:
+    """Delete a group's subscriptions of topics. Raises ResourceInUse if one has consumers."""
+    for topic in map(client.name_of, names):
+        await check_unused(client, group, topic)
+    for topic in map(client.name_of, names):
+        async with _administration(client, "subscriptions.delete", topic) as api:
+            with suppress(SubscriptionNotFound, TopicNotFound):
+                await api.topics.subscriptions.delete(topic.full, group)
+    await _change_topics(client, group, {}, names)
+
+
+async def check_unused(client: Client, group: str, topic: TopicName) -> None:
+    """Raise ResourceInUse if a group's subscription has consumers, of any protocol."""
+    async with _administration(client, "subscriptions.stats", topic) as api:
+        with suppress(SubscriptionNotFound, TopicNotFound):
+            if consumers := (await api.topics.subscriptions.stats(topic.full, group)).consumers:
+                raise has_consumers(topic.full, group, len(consumers))
+
+
+async def _change_topics(
+    client: Client, group: str, added: Mapping[str, int], removed: Collection[str]
+) -> None:
+    def change(record: ShareGroupRecord) -> ShareGroupRecord:
+        kept = {name: one for name, one in record.topics.items() if name not in removed}
+        kept |= {x: one for x, one in added.items() if one != NO_TOPIC or x not in kept}
+        return replace(record, exists=record.exists or bool(added), topics=kept)
+
+    await client.broker.shares.change(client.namespace, group, change)
+
+
+def _administration(
+    client: Client, operation: str, topic: TopicName
+) -> AbstractAsyncContextManager[AdministrationApi]:
+    """Return the admin API for a step of a request that was authorized by Kafka's rules."""
+    return client.context.administration.request(SYSTEM, operation, Resource.of(topic), audit=None)
