@@ -22,6 +22,7 @@ from magnetar.cluster_names import cluster_names
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
+    InvalidArgument,
     NotEmpty,
     NotFound,
     ResourceExists,
@@ -422,27 +423,83 @@ class TenantAdministration:
         Raises NamespaceNotFound. Raises InvalidArgument if the change enables `global_order` on a
         topic with several partitions.
         """
-        await self._permit(changes)
-        await self._check_topic(topic.base, changes)
-        await self._check_clusters(topic.tenant, changes)
+        await self._check_for_topic(topic, changes)
         name = topic.base.full
 
         async def attempt() -> None:
-            namespace, _ = await self._namespace_record(topic.tenant, topic.namespace)
-            record, version = await self._topic_record(name)
-            stored = _changed(record.policies, changes, Level.TOPIC, check)
-            policies = self._defaults.overlay(
-                {
-                    **await self._cluster(),
-                    **checked_from_store(namespace.policies, Level.NAMESPACE),
-                    **checked_from_store(stored, Level.TOPIC),
-                }
-            )
-            if changes.get("global_order"):
-                check_partitions_keep_order(topic.base, policies, await self._partitions(name))
-            await self._policies.put_topic(name, replace(record, policies=stored), version)
+            await self._put_topic(topic, *await self._topic_record(name), changes, check)
 
         await change_in_order(self._store, attempt, f"the policies of {name}")
+
+    async def create_topic_with_policies(
+        self,
+        topic: TopicName,
+        changes_for: Callable[[Mapping[str, Any]], Mapping[str, object]],
+        create: Callable[[], Awaitable[object]],
+    ) -> None:
+        """Store a topic's policies and then call `create`, so that it does not exist without them.
+
+        `changes_for` receives the stored policies, which may be those of an interrupted or
+        concurrent creation. The change is undone if `create` refuses. If the topic exists,
+        `create` must raise ResourceExists.
+        """
+        name = topic.full
+
+        async def attempt(only_if_missing: bool) -> tuple[PoliciesRecord, int] | None:
+            record, version = await self._topic_record(name)
+            if only_if_missing:
+                with contextlib.suppress(NotFound):
+                    await self._partitioned.read(name)
+                    return None
+            await self._check_for_topic(topic, changes := changes_for(record.policies))
+            return record, await self._put_topic(topic, record, version, changes)
+
+        shown = f"the policies of {name}"
+        written = await change_in_order(self._store, lambda: attempt(True), shown)
+        try:
+            await create()
+        except (ResourceExists, ResourceNotFound, InvalidArgument):
+            if written is not None:
+                await self._restore_topic(name, *written)
+            raise
+        # This replaces what a concurrent creation has written, or makes its write conflict.
+        await change_in_order(self._store, lambda: attempt(False), shown)
+
+    async def _restore_topic(self, name: str, record: PoliciesRecord, version: int) -> None:
+        """Put back a topic's earlier policies, unless they have changed since `version`."""
+        with contextlib.suppress(BadVersion, NotFound):
+            if record.policies:
+                await self._policies.put_topic(name, record, version)
+            else:
+                await self._policies.delete_topic(name, version)
+
+    async def _check_for_topic(self, topic: TopicName, changes: Mapping[str, object]) -> None:
+        await self._permit(changes)
+        await self._check_topic(topic.base, changes)
+        await self._check_clusters(topic.tenant, changes)
+
+    async def _put_topic(
+        self,
+        topic: TopicName,
+        record: PoliciesRecord,
+        version: int | None,
+        changes: Mapping[str, object],
+        check: Check | None = None,
+    ) -> int:
+        """Validate and store the changed policies of a topic, and return their version."""
+        name = topic.base.full
+        namespace, _ = await self._namespace_record(topic.tenant, topic.namespace)
+        stored = _changed(record.policies, changes, Level.TOPIC, check)
+        policies = self._defaults.overlay(
+            {
+                **await self._cluster(),
+                **checked_from_store(namespace.policies, Level.NAMESPACE),
+                **checked_from_store(stored, Level.TOPIC),
+            }
+        )
+        if changes.get("global_order"):
+            check_partitions_keep_order(topic.base, policies, await self._partitions(name))
+        return await self._policies.put_topic(name, replace(record, policies=stored), version)
 
     async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
         """Raise PolicyError if a policy names a cluster that is unknown or not allowed for the

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -22,7 +22,7 @@ from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
 from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE_CONFIGS
 from tenants.kafka_replicas import replication_factor
-from tenants.policies import TopicPolicies
+from tenants.policies import PolicyValue, TopicPolicies
 
 TOPIC, BROKER = 2, 4
 """The kinds of resources that have configs."""
@@ -64,15 +64,23 @@ async def _create(
     only_check: bool = False,
 ) -> None:
     """Create a partitioned topic, because a plain one could not grow."""
-    changes = configs.changes_for({}, given, inherits_retention=True)
-    has_retention = not configs.RETENTION_POLICIES.isdisjoint(await api.policies.of_topic(name))
-    if not (has_retention or await _inherits_retention(client, name)):
-        changes.setdefault("retention_minutes", configs.DEFAULT_RETENTION_MINUTES)
-    changes |= await replicas.changes_for_factor(api, factor, await _policies(api, name))
-    await api.tenants.check_topic_policies(changes)
+    inherits = await _inherits_retention(client, name)
+    quorums = await replicas.changes_for_factor(api, factor, await _policies(api, name))
+
+    def changes_for(stored: Mapping[str, object]) -> dict[str, PolicyValue | None]:
+        unfinished = configs.parse(str(stored.get(configs.STORED, "")))
+        replaced = configs.changes_for({}, unfinished, inherits_retention=True).keys()
+        changes: dict[str, PolicyValue | None] = dict.fromkeys(replaced)
+        changes |= configs.changes_for({}, given, inherits_retention=True)
+        has_retention = inherits or bool(configs.RETENTION_POLICIES & (stored.keys() - replaced))
+        if not has_retention and changes.get("retention_minutes") is None:
+            changes["retention_minutes"] = configs.DEFAULT_RETENTION_MINUTES
+        return changes | quorums
+
+    await api.tenants.check_topic_policies(changes_for({}))
     if not only_check:
-        await api.topics.topics.create(name.full, partitions)
-        await api.tenants.change_topic_policies(name, changes)
+        create = partial(api.topics.topics.create, name.full, partitions)
+        await api.tenants.create_topic_with_policies(name, changes_for, create)
     elif await client.broker.catalog.find(name) is not None:
         raise ResourceExists(f"{name.full} exists")
 
