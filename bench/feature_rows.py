@@ -17,6 +17,7 @@ from bench.amqp_rows import queue_backlog, temporary_queues
 from bench.blocked_neighbour import blocked_neighbour
 from bench.blocking import blocking
 from bench.children import collect_figures
+from bench.client_failover import kafka_owner_killed, pulsar_owner_killed
 from bench.compaction_killed import compaction_killed
 from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
 from bench.inspection_rows import console, search
@@ -303,6 +304,8 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
 
 MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "takeover": takeover,
+    "kafka-owner-killed": kafka_owner_killed,
+    "pulsar-owner-killed": pulsar_owner_killed,
     "resize": resize,
     "blocking": blocking,
     "search": search,

@@ -68,6 +68,7 @@ LATENCY: Final = (
     Target("p50_ms", maximum=1.5, ratio=True),
     Target("p99_ms", maximum=1.5, ratio=True),
 )
+CLIENT_PAUSE: Final = (Target("max_pause_s", maximum=2), Target("errors", maximum=0))
 NO_FAULTS: Final = tuple(
     Target(figure, maximum=0) for figure in ("errors", "missing", "repeated", "out_of_order")
 )
@@ -134,6 +135,14 @@ ROWS: Final = (
     Row(
         "owner-killed", "owner broker killed, until the next acknowledged publish",
         Kind.OWNER_KILLED, (Target("silence_s", maximum=3),),
+    ),
+    Row(
+        "kafka-owner-killed", "owner broker killed, pause of a Kafka producer", Kind.FEATURE,
+        CLIENT_PAUSE, runs=1,
+    ),
+    Row(
+        "pulsar-owner-killed", "owner broker killed, pause of a Pulsar producer", Kind.FEATURE,
+        CLIENT_PAUSE, runs=1,
     ),
     Row(
         "bookie-killed", "bookie killed, added publish latency at 1,000/s", Kind.BOOKIE_KILLED,

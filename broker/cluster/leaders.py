@@ -20,6 +20,7 @@ from broker.cluster.topic_locator import TopicLocator
 from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, NotOwner, ResourceExists, TopicNotFound
+from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import KAFKA, BrokerDirectory, BrokerRegistration
 from metadata.topics import Owner, TopicRecord
@@ -39,8 +40,9 @@ class Leaders:
     """Names and opens leaders. It checks no permissions, and raises MetadataError or NotServing."""
 
     def __init__(
-        self, locator: TopicLocator, catalog: TopicCatalog, directory: BrokerDirectory
+        self, locator: TopicLocator, catalog: TopicCatalog, directory: BrokerDirectory, clock: Clock
     ) -> None:
+        self._clock = clock
         self._locator = locator
         self._ownership = locator.ownership
         self._catalog = catalog
@@ -73,11 +75,14 @@ class Leaders:
         """Return the log of an internal topic, which another client may have made partitioned."""
         return name.with_partition(0) if (await self._cached(name)).partitions else name
 
-    async def leader_of(self, name: TopicName, *, probe: bool = True) -> BrokerRegistration | None:
+    async def leader_of(
+        self, name: TopicName, *, probe: bool = True, since_s: float | None = None
+    ) -> BrokerRegistration | None:
         """Return the leader of a partition or plain topic, which need not exist.
 
         Kafka's clients cannot report a dead leader, so by default another broker is probed before
-        it is named. A caller that uses `report_unreachable` can turn that off.
+        it is named. A caller that uses `report_unreachable` can turn that off. For `since_s`, see
+        `Ownership.refuses_connections`.
         """
         registry, ownership = self._locator.registry, self._ownership
         if registry.get(name.full) is not None or registry.is_taking_over(name.full):
@@ -86,11 +91,17 @@ class Leaders:
         leader = first = owner or await ownership.next_owner(name.full, KAFKA)
         dead: list[str] = []
         while leader is not None:
-            if self._is_me(leader) or not await ownership.refuses_connections(leader, probe=probe):
+            if self._is_me(leader) or not await ownership.refuses_connections(
+                leader, probe=probe, since_s=since_s
+            ):
                 return leader
             dead.append(leader.broker_id)
             leader = await ownership.next_owner(name.full, KAFKA, dead)
         return first
+
+    async def current_leader_of(self, name: TopicName) -> BrokerRegistration | None:
+        """Return the leader for a client that may have lost it a moment ago."""
+        return await self.leader_of(name, since_s=self._clock.monotonic_s())
 
     async def report_unreachable(
         self, leader: BrokerRegistration, topics: Iterable[str]
@@ -146,7 +157,7 @@ class Leaders:
 
         Raises NotOwner unless this broker is its leader, or TopicNotFound.
         """
-        if not await self.is_here(name):
+        if (leader := await self.current_leader_of(name)) is None or not self._is_me(leader):
             raise NotOwner(f"this broker is not the leader of {name.full}; refresh the metadata")
         if self._locator.registry.get(name.full) is None:
             owner = self._ownership.registration_of((await self._cached(name)).owner)

@@ -64,6 +64,7 @@ from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
+from metadata.brokers import broker_at
 from metadata.levels import FIFO_SUBSCRIPTIONS
 from metadata.store import Cancel, SessionState
 
@@ -160,6 +161,23 @@ class Broker:
         return await self._locator.lookup(
             name, unreachable_address, create=create, must_exist=must_exist, load=load
         )
+
+    async def lookup_with_probe(self, principal: Principal, topic: str) -> LookupResult:
+        """Look a topic up for a client that cannot report an unreachable owner.
+
+        If the owner refuses connections, the topic is taken over as after such a report.
+        """
+        asked_s = self.clock.monotonic_s()
+        found = await self.lookup(principal, topic)
+        if found.owner_address == str(self.address):
+            return found
+        owner = broker_at(self.directory.all(), found.owner_address)
+        ownership = self._locator.ownership
+        if owner is None or not await ownership.refuses_connections(
+            owner, probe=True, since_s=asked_s
+        ):
+            return found
+        return await self.lookup(principal, topic, found.owner_address)
 
     async def owner_address(self, principal: Principal, topic: str) -> Address | None:
         """Return the address of the topic's owner, or None if this broker serves the topic."""

@@ -287,7 +287,7 @@ class BrokerParts:
         self.topic_lifecycle = TopicLifecycle(
             self.catalog, self.registry, self.deletion, self.locator.open_named
         )
-        self.leaders = Leaders(self.locator, self.catalog, self.directory)
+        self.leaders = Leaders(self.locator, self.catalog, self.directory, context.clock)
         self.link_server = LinkServer(self.locator, self.topic_lifecycle, self._common_level)
         self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect

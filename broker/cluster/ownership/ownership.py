@@ -84,6 +84,8 @@ DELEGATION_TIMEOUT_S: Final = 1.0
 """Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
 PROBE_KEPT_S: Final = 1.0
 """How long `refuses_connections` reuses the result of a probe."""
+MAX_PROBES_PER_S: Final = 50
+"""The rate of probes above which `refuses_connections` repeats none before `PROBE_KEPT_S`."""
 REFUSAL_TIMEOUT_S: Final = 0.3
 """How long `refuses_connections` waits for a probe. A refusal takes one round trip."""
 UNREACHABLE_AFTER_SESSIONS: Final = 2
@@ -186,6 +188,8 @@ class Ownership:
         self._probes: SharedCalls[str, ProbeResult] = SharedCalls()
         self._last_probes: dict[str, _Probed] = {}
         """The last probe of each registered broker, by incarnation."""
+        self._probes_paid_s = 0.0
+        """When the probes so far would have ended, at `MAX_PROBES_PER_S`."""
         self._limits = limits
         self._limiter = TakeoverLimiter(limits, clock)
         self.takeovers_total = 0
@@ -278,18 +282,31 @@ class Ownership:
 
     async def probe(self, broker: BrokerRegistration) -> ProbeResult:
         """Probe a broker now. Concurrent callers share one probe."""
-        probe = partial(self._probe.probe, broker.address, self._limits.probe_timeout_s)
+        probe = partial(self._send_probe, broker.address)
         return self._remember(broker, await self._probes.join(broker.incarnation, probe))
 
-    async def refuses_connections(self, broker: BrokerRegistration, *, probe: bool) -> bool:
+    async def _send_probe(self, address: Address) -> ProbeResult:
+        now_s = self._clock.monotonic_s()
+        paid_s = max(self._probes_paid_s, now_s) + 1 / MAX_PROBES_PER_S
+        self._probes_paid_s = min(paid_s, now_s + 2 * PROBE_KEPT_S)
+        return await self._probe.probe(address, self._limits.probe_timeout_s)
+
+    async def refuses_connections(
+        self, broker: BrokerRegistration, *, probe: bool, since_s: float | None = None
+    ) -> bool:
         """Return whether another broker seems dead because nothing listens at its address.
 
         A slow broker never does, nor one that `is_alive_but_unreachable`. This probes at most once
         per `PROBE_KEPT_S`. If `probe` is false, it does so only to confirm an earlier refusal.
+
+        `since_s` is when a client asked, perhaps because the broker has just died. A probe that it
+        passed before then is repeated, within `MAX_PROBES_PER_S`.
         """
-        last = self._last_probes.get(broker.incarnation)
+        last, now_s = self._last_probes.get(broker.incarnation), self._clock.monotonic_s()
         result = ProbeResult.ALIVE if last is None else last.result
-        is_old = last is None or self._clock.monotonic_s() - last.at_s >= PROBE_KEPT_S
+        is_old = last is None or now_s - last.at_s >= PROBE_KEPT_S
+        if last is not None and since_s is not None and result is ProbeResult.ALIVE:
+            is_old |= last.at_s < since_s and self._probes_paid_s < now_s + PROBE_KEPT_S
         if is_old and (probe or result is ProbeResult.REFUSED):
             try:
                 async with asyncio.timeout(REFUSAL_TIMEOUT_S):

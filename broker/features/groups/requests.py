@@ -78,9 +78,14 @@ class OffsetRequests:
         await self._authorize(principal, LOOKUP, Resource.of(name))
         return await self._leaders.describe(name)
 
-    async def leader_of(self, topic: TopicDescription, index: int) -> BrokerRegistration | None:
-        """Return the leader of a partition of a topic that `describe` has returned."""
-        return await self._leaders.leader_of(topic.partition(index))
+    async def leader_of(
+        self, topic: TopicDescription, index: int, since_s: float | None = None
+    ) -> BrokerRegistration | None:
+        """Return the leader of a partition of a topic that `describe` has returned.
+
+        `since_s` is when the client asked. A leader that has died before then is not named.
+        """
+        return await self._leaders.leader_of(topic.partition(index), since_s=since_s)
 
     async def creation_times(self, topic: TopicDescription, index: int) -> tuple[int, ...]:
         """Return the valid values of `Commit.topic_created_ms`. A new commit gets the first."""
@@ -131,7 +136,7 @@ class OffsetRequests:
         """Return the broker that coordinates a group, or None if no broker can now."""
         await self._authorize(principal, CONSUME, namespace.with_group(group).requiring(DESCRIBE))
         name = await self._leaders.coordinator_topic(_topic(namespace, topic_of(group)))
-        return await self._leaders.leader_of(name)
+        return await self._leaders.current_leader_of(name)
 
     async def coordinator(
         self, principal: Principal, namespace: Resource, group: str, acl_operation: str = ""

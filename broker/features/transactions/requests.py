@@ -205,7 +205,7 @@ class TransactionRequests:
     ) -> BrokerRegistration | None:
         """Return the broker that coordinates a transactional id, or None if none can now."""
         name = await self._topic_of(principal, namespace, transactional_id, DESCRIBE)
-        return await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
+        return await self._leaders.current_leader_of(await self._leaders.coordinator_topic(name))
 
     async def transactional_ids(
         self,

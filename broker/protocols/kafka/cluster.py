@@ -159,10 +159,11 @@ class Cluster:
     async def _described(self, wanted: dict[TopicDescription, range]) -> list[TopicMetadata]:
         """Describe these partitions of each topic."""
         client = self._client
+        asked_s = client.broker.clock.monotonic_s()
         policies = await concurrently(wanted, lambda x: client.broker.resolver.resolve(x.name))
         partitions = [(topic, index) for topic, indexes in wanted.items() for index in indexes]
         leaders = await concurrently(
-            partitions, lambda key: client.requests.leader_of(*key), DESCRIBE_TIMEOUT_S
+            partitions, lambda key: client.requests.leader_of(*key, asked_s), DESCRIBE_TIMEOUT_S
         )
         nodes = nodes_of(client.broker.directory.all(), client.listener)
         node_ids = [one.node_id for one in nodes.values()]

@@ -58,7 +58,7 @@ class Lookups:
         if topic.startswith(f"{PULSAR_ASSIGNMENT}-partition-"):
             address = await self._broker.transactions.pulsar_endpoint(principal)
         else:
-            found = await self._broker.lookup(principal, topic)
+            found = await self._broker.lookup_with_probe(principal, topic)
             topic, address = str(found.topic), found.owner_address
         brokers = self._broker.directory.all()
         owner = broker_at(brokers, address)

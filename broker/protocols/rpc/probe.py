@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import grpc
 
@@ -11,6 +11,9 @@ from broker.protocols.rpc.peer_channels import OpenChannel, plain_channel
 from broker.protocols.rpc.relay import SERVICE
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
+
+ATTEMPTS: Final = 2
+"""A dying process accepts a connection and then resets it. Only the next one is refused."""
 
 
 class GrpcProbe:
@@ -21,15 +24,17 @@ class GrpcProbe:
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
         """Return ALIVE, REFUSED if the connection was refused, or SILENT for any other failure."""
-        try:
-            await self._hello(address, timeout_s)
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNAVAILABLE and (
-                "refused" in (error.details() or "").lower()
-            ):
-                return ProbeResult.REFUSED
-            return ProbeResult.SILENT
-        return ProbeResult.ALIVE
+        for _ in range(ATTEMPTS):
+            try:
+                await self._hello(address, timeout_s)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.UNAVAILABLE:
+                    break
+                if "refused" in (error.details() or "").lower():
+                    return ProbeResult.REFUSED
+            else:
+                return ProbeResult.ALIVE
+        return ProbeResult.SILENT
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
         try:

@@ -8,15 +8,22 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 
+import aiohttp
 import pytest
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.cluster.owner_calls import call_owners
-from broker.cluster.ownership.ownership import PROBE_KEPT_S, ProbeResult, preferred
+from broker.cluster.ownership.ownership import (
+    MAX_PROBES_PER_S,
+    PROBE_KEPT_S,
+    ProbeResult,
+    preferred,
+)
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import group_backlogs
 from broker.features.transactions.api import Action, Step, StepResult, TransactionInfo
 from broker.protocols.kafka.cluster import nodes_of
+from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest
 from broker.settings import TransactionLimits
 from magnetar.errors import ConnectionFailed, NotOwner
 from magnetar.runtime.network import Address
@@ -25,6 +32,7 @@ from tests.broker.features.transactions.conftest import OTHER, Transaction, read
 from tests.broker.machine import machine
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
+from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.world import TOPIC, until, world
 
 NAME = TopicName.parse(TOPIC)
@@ -132,6 +140,16 @@ async def test_a_silent_owner_stays_the_leader_and_is_probed_once_per_interval(n
     assert not len(asked.broker.registry)
 
 
+async def test_clients_cause_probes_only_up_to_a_rate(nodes):
+    asked, leaders = nodes[0], nodes[0].broker.parts.leaders
+
+    for number in range(10 * MAX_PROBES_PER_S):
+        asked.clock.monotonic_s = lambda now_s=number * 1e-6: now_s
+        assert (await leaders.current_leader_of(NAME)).broker_id == "b2"
+
+    assert MAX_PROBES_PER_S <= len(asked.probe.probed) <= MAX_PROBES_PER_S + 1
+
+
 async def test_an_owner_that_accepts_connections_again_keeps_its_topic(nodes):
     asked, leaders = nodes[0], nodes[0].broker.parts.leaders
     asked.probe.result = ProbeResult.REFUSED
@@ -235,6 +253,63 @@ async def test_kafka_metadata_names_a_live_leader_that_then_takes_the_partition(
 
     async with connected(leader.kafka_address) as raw:
         assert not (await raw.fetch(NAME.local)).error
+
+
+async def kafka_leader(node) -> str:
+    async with connected(node.kafka_address) as raw:
+        return node_name(node, (await raw.metadata(NAME.local)).partitions[0].leader)
+
+
+async def kafka_coordinator(node) -> str:
+    async with connected(node.kafka_address) as raw:
+        found = await raw.call(FindCoordinatorRequest(keys=["g"]))
+        return node_name(node, found.coordinators[0].node_id)
+
+
+def node_name(node, node_id: int) -> str:
+    nodes = nodes_of(node.broker.directory.all(), "")
+    return next(name for name, one in nodes.items() if one.node_id == node_id)
+
+
+async def kafka_fetch(node) -> str:
+    async with connected(node.kafka_address) as raw:
+        return "b2" if (await raw.fetch(NAME.local)).error else "b1"
+
+
+async def pulsar_lookup(node) -> str:
+    async with pulsar.connected(node.pulsar_address) as raw:
+        url = (await raw.request("lookup", "lookup_result", topic=TOPIC)).url
+    return "b1" if url == f"pulsar://{node.pulsar_address}" else "b2"
+
+
+async def pulsar_http_lookup(node) -> str:
+    url = f"http://{node.admin_address}/lookup/v2/topic/{TOPIC.replace(':/', '')}"
+    async with aiohttp.ClientSession(raise_for_status=True) as http, http.get(url) as response:
+        found = await response.json()
+    return "b1" if found["brokerUrl"] == f"pulsar://{node.pulsar_address}" else "b2"
+
+
+@pytest.mark.parametrize(
+    "ask", [kafka_leader, kafka_coordinator, kafka_fetch, pulsar_lookup, pulsar_http_lookup]
+)
+async def test_the_first_request_after_an_owner_s_death_finds_the_survivor(monkeypatch, ask):
+    monkeypatch.setattr("broker.cluster.ownership.ownership.PROBE_KEPT_S", 600)
+    ports = {**KAFKA, "pulsar_port": 0}
+    async with (
+        machine() as made,
+        made.broker("b1", **ports) as survivor,
+        made.broker("b2", **ports) as owner,
+    ):
+        await until(lambda: all(len(x.broker.directory.all()) == 2 for x in (survivor, owner)))
+        for name in (TOPIC, topic_of("g")):
+            await owner.broker.parts.locator.open(TopicName.parse(name))
+        assert await ask(survivor) == "b2"
+
+        await owner.abort()
+        owner.stop = lambda: asyncio.sleep(0)
+
+        assert await ask(survivor) == "b1"
+        assert len(survivor.broker.directory.all()) == 2
 
 
 async def test_the_partitions_of_a_silent_owner_move_to_brokers_with_a_kafka_port(monkeypatch):

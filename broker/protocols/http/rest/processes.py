@@ -125,7 +125,7 @@ async def _bookies(call: Call) -> Bookies:
 
 
 async def _lookup(call: Call) -> Lookup:
-    found = await call.broker.lookup(call.principal, call.topic)
+    found = await call.broker.lookup_with_probe(call.principal, call.topic)
     return await lookup_result(call, found.owner_address)
 
 

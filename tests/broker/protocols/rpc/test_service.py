@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from broker.cluster.ownership.ownership import ProbeResult
 from broker.protocols.rpc.probe import GrpcProbe
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import ConsumerBusy
+from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from tenants.administration import TenantAdministration
 from tests.broker.served import RawStream, channel_to, served
@@ -203,3 +206,14 @@ async def test_probes_distinguish_refused_from_alive() -> None:
         assert await probe.probe(broker.node.broker.address, 2.0) is ProbeResult.ALIVE
         await broker.server.stop(None)
         assert await probe.probe(broker.node.broker.address, 2.0) is ProbeResult.REFUSED
+
+
+async def test_a_process_that_dies_during_a_probe_counts_as_refusing() -> None:
+    def die(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        server.close()
+        writer.transport.abort()
+
+    async with await asyncio.start_server(die, "127.0.0.1", 0) as server:
+        address = Address(*server.sockets[0].getsockname())
+
+        assert await GrpcProbe().probe(address, 30) is ProbeResult.REFUSED
