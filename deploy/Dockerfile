@@ -50,6 +50,6 @@ FROM python AS magnetar
 ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin
 COPY --from=packages /opt/magnetar /opt/magnetar
-COPY --from=scripts /image/probe /image/start-replica /image/create-secrets /usr/local/bin/
+COPY --from=scripts /image/probe /image/start-replica /image/create-secrets /image/forward-ports /usr/local/bin/
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]

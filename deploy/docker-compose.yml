@@ -123,6 +123,7 @@ services:
       <<: *metadata
       MAGNETAR_BROKER_HOST: 0.0.0.0
       MAGNETAR_BROKER_HTTP_PORT: "8000"
+      # protocols.yml sets these five, and offers them to the host.
       # Set it, to 6655 for example, to serve Pulsar's clients in this network at pulsar://broker:6655.
       MAGNETAR_BROKER_PULSAR_PORT:
       # The same for Kafka's clients, with 9092 and broker:9092 for example.

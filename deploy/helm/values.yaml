@@ -45,6 +45,10 @@ rocketmqPort: 0
 externalAccess:
   host: ""
   firstNodePort: 30650
+  # Turns on all five protocols above, by default on their usual ports, and offers them to clients outside.
+  # Without a host, that is on 127.0.0.1, with the commands that `helm get notes` prints. With one, broker N has the node
+  # port firstNodePort+N plus 100 for Pulsar, 200 for Kafka, 300 for AMQP, 400 for MQTT and 500 for RocketMQ.
+  protocols: false
 
 # If true, only superusers and the role `prometheus` can read /metrics, and only superusers can change limits
 # (--metrics-role, --protect-limits). `auto` means true for a new release, and keeps the current value in an upgrade.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from pathlib import Path
 
@@ -16,11 +17,13 @@ from tests.deploy.clients import connect, consume, numbered, publish, wait_until
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.pods import Object, as_compose_file, of_kind
 from tests.deploy.project import Project, output_of
+from tests.deploy.test_image_scripts import program, run
 from tests.programs import needs
 
 CHART = DEPLOY / "helm"
 EVERYTHING = (
     "tlsSecret=tls,existingSecret=own,antiAffinity=preferred,externalAccess.host=gate,"
+    "externalAccess.protocols=true,"
     "podMonitor.tokenSecret=scrape,image.registry=registry.example.com/,image.pullSecrets={a,b},"
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
     "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists,"
@@ -43,6 +46,51 @@ def render(values: str) -> list[Object]:
 @pytest.mark.parametrize(("port", "mentions"), [(0, 0), (6655, 4)])
 def test_the_pulsar_port_reaches_the_broker_its_service_and_the_network_policy(port, mentions):
     assert str(render(f"pulsarPort={port},networkPolicy=true")).count("6655") == mentions
+
+
+def broker_options(objects: list[Object], pod: str, folder: Path) -> dict[str, str]:
+    """Run a broker's command with a `magnetar` that prints its options."""
+    [group] = (x for x in of_kind(objects, "StatefulSet") if x["metadata"]["name"] == "demo-broker")
+    [container] = group["spec"]["template"]["spec"]["containers"]
+    program(folder, "magnetar", 'echo "$@"')
+    command = [one.replace("$$", "$") for one in container["command"] + container["args"]]
+    return dict(re.findall(r"--([\w-]+)=(\S+)", run(folder, *command, POD=pod).stdout))
+
+
+def test_the_notes_forward_the_loopback_ports_that_the_brokers_advertise(tmp_path: Path) -> None:
+    values = "externalAccess.protocols=true,mqttPort=1884"
+    notes = output_of("helm", "install", "demo", CHART, "--dry-run=client", f"--set={values}")
+    objects = render(values)
+
+    first, second = (broker_options(objects, f"demo-broker-{x}", tmp_path) for x in range(2))
+
+    assert re.findall(r"port-forward (.*) &", notes) == [
+        "demo-broker-0 6655:16655 16601:16655 9092:19092 19101:19092 5672:5672 1883:1884 8081:8081",
+        "demo-broker-1 16602:16655 19102:19092",
+    ]
+    assert first["kafka-listener"] == "external=127.0.0.1:19101@19092"
+    assert second["kafka-listener"] == "external=127.0.0.1:19102@19092"
+    assert second["pulsar-listener"] == "external=127.0.0.1:16602@16655"
+    assert [first[f"{x}-port"] for x in ("amqp", "mqtt", "rocketmq")] == ["5672", "1884", "8081"]
+    assert "NodePort" not in str(objects)
+
+
+def test_with_a_host_each_protocol_gets_the_node_port_that_is_advertised(tmp_path: Path) -> None:
+    objects = render("externalAccess.protocols=true,externalAccess.host=gate")
+    options = broker_options(objects, "demo-broker-1", tmp_path)
+    [service] = (one for one in objects if one["metadata"]["name"] == "demo-external-1")
+    [policy] = of_kind(objects, "NetworkPolicy")
+
+    ports = {one["name"]: (one["nodePort"], one["port"]) for one in service["spec"]["ports"]}
+
+    assert [port for port, _ in ports.values()] == [*range(30651, 31152, 100)]
+    assert options["listener"] == "external=gate:30651"
+    for name in ("kafka", "pulsar"):
+        assert options[f"{name}-listener"] == "external=gate:{}@{}".format(*ports[name])
+    for name in ("amqp", "mqtt", "rocketmq"):
+        assert int(options[f"{name}-port"]) == ports[name][1]
+    allowed = {one["port"] for one in policy["spec"]["ingress"][1]["ports"]}
+    assert allowed >= {port for _, port in ports.values()}
 
 
 @pytest.mark.parametrize(

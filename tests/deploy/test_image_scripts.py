@@ -65,6 +65,19 @@ def test_a_bookie_takes_its_own_disk_or_that_of_a_removed_container(
     assert (done.stdout, done.returncode) == (expected, 0 if expected else 1), done.stderr
 
 
+@pytest.mark.parametrize(
+    ("replica", "expected"),
+    [("2", "broker --id=broker-2 --kafka-listener=a=127.0.0.1:7002@7000\n"), ("3", "")],
+)
+def test_a_broker_takes_its_port_of_a_listener_s_range(tmp_path, replica, expected):
+    program(tmp_path, "magnetar", 'echo "$@"')
+    variables = {"REPLICA": replica, "KAFKA_LISTENER": "a=127.0.0.1:7001-7002@7000"}
+
+    done = run(tmp_path, DEPLOY / "image/start-replica", "broker", **variables)
+
+    assert (done.stdout, done.returncode) == (expected, 0 if expected else 2), done.stderr
+
+
 @needs("getent")
 def test_zookeeper_knows_every_login_of_the_file(tmp_path):
     script = (DEPLOY / "image/start-zookeeper").read_text()

@@ -148,20 +148,10 @@ args:
   - --id=$(POD)
   - {{ printf "--host=%s" (.Values.listenHost | default "0.0.0.0") | quote }}
   - --http-port=8000
-  {{- if and (eq .role "broker") .Values.pulsarPort }}
-  - --pulsar-port={{ .Values.pulsarPort }}
+  {{- if eq .role "broker" }}
+  {{- range include "magnetar.protocols" . | fromJsonArray }}
+  - --{{ .name }}-port={{ .port }}
   {{- end }}
-  {{- if and (eq .role "broker") .Values.kafkaPort }}
-  - --kafka-port={{ .Values.kafkaPort }}
-  {{- end }}
-  {{- if and (eq .role "broker") .Values.amqpPort }}
-  - --amqp-port={{ .Values.amqpPort }}
-  {{- end }}
-  {{- if and (eq .role "broker") .Values.mqttPort }}
-  - --mqtt-port={{ .Values.mqttPort }}
-  {{- end }}
-  {{- if and (eq .role "broker") .Values.rocketmqPort }}
-  - --rocketmq-port={{ .Values.rocketmqPort }}
   {{- end }}
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce

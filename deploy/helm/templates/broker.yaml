@@ -1,15 +1,26 @@
+{{- $protocols := include "magnetar.protocols" . | fromJsonArray }}
 {{- with dict "role" "broker" "Release" .Release "Values" .Values "Chart" .Chart }}
 {{ include "magnetar.statefulSet" . }}
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:
         - name: broker
-          ports: [{ name: grpc, containerPort: 6650 }, { name: http, containerPort: 8000 }{{ with .Values.pulsarPort }}, { name: pulsar, containerPort: {{ . }} }{{ end }}{{ with .Values.kafkaPort }}, { name: kafka, containerPort: {{ . }} }{{ end }}{{ with .Values.amqpPort }}, { name: amqp, containerPort: {{ . }} }{{ end }}{{ with .Values.mqttPort }}, { name: mqtt, containerPort: {{ . }} }{{ end }}{{ with .Values.rocketmqPort }}, { name: rocketmq, containerPort: {{ . }} }{{ end }}]
+          ports: [{ name: grpc, containerPort: 6650 }, { name: http, containerPort: 8000 }{{ range $protocols }}, { name: {{ .name }}, containerPort: {{ .port }} }{{ end }}]
           {{- with .Values.externalAccess }}
-          {{- if .host }}
+          {{- if or .host .protocols }}
+          {{- $host := .host | default "127.0.0.1" }}
           command:
             - sh
             - -c
-            - exec magnetar "$@" "--listener=external={{ .host }}:$$(({{ .firstNodePort }} + ${POD##*-}))"
+            - >-
+              exec magnetar "$@"
+              {{- if .host }}
+              "--listener=external={{ .host }}:$$(({{ .firstNodePort }} + ${POD##*-}))"
+              {{- end }}
+              {{- range $protocols }}
+              {{- if and .listener .external }}
+              "--{{ .name }}-listener=external={{ $host }}:$$(({{ .first }} + ${POD##*-}))@{{ .external }}"
+              {{- end }}
+              {{- end }}
             - sh
           {{- end }}
           {{- end }}

@@ -8,5 +8,5 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
-    - ports: [{ port: 6650 }, { port: 8000 }{{ with .Values.pulsarPort }}, { port: {{ . }} }{{ end }}{{ with .Values.kafkaPort }}, { port: {{ . }} }{{ end }}{{ with .Values.amqpPort }}, { port: {{ . }} }{{ end }}{{ with .Values.mqttPort }}, { port: {{ . }} }{{ end }}{{ with .Values.rocketmqPort }}, { port: {{ . }} }{{ end }}]
+    - ports: [{ port: 6650 }, { port: 8000 }{{ range include "magnetar.protocols" . | fromJsonArray }}, { port: {{ .port }} }{{ if and .listener .external }}, { port: {{ .external }} }{{ end }}{{ end }}]
 {{- end }}

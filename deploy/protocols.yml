@@ -1,0 +1,46 @@
+# Offers Kafka's, Pulsar's, RabbitMQ's, MQTT's and RocketMQ's protocols to the host. See README.md.
+#
+#     docker compose -f docker-compose.yml -f protocols.yml up --detach
+services:
+  broker:
+    environment:
+      MAGNETAR_BROKER_KAFKA_PORT: ${MAGNETAR_BROKER_KAFKA_PORT:-9092}
+      MAGNETAR_BROKER_PULSAR_PORT: ${MAGNETAR_BROKER_PULSAR_PORT:-6655}
+      MAGNETAR_BROKER_AMQP_PORT: ${MAGNETAR_BROKER_AMQP_PORT:-5672}
+      MAGNETAR_BROKER_MQTT_PORT: ${MAGNETAR_BROKER_MQTT_PORT:-1883}
+      MAGNETAR_BROKER_ROCKETMQ_PORT: ${MAGNETAR_BROKER_ROCKETMQ_PORT:-8081}
+      # Replica N advertises the Nth port of each range.
+      KAFKA_LISTENER: external=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}@19092
+      PULSAR_LISTENER: external=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}@16655
+
+  # The brokers cannot publish these ports themselves: Compose gives replicas a range in any order.
+  protocols:
+    image: magnetar:${MAGNETAR_TAG:-latest}
+    pull_policy: never
+    entrypoint:
+      - forward-ports
+      - 9092=broker:19092
+      - 6655=broker:16655
+      - 5672=broker:${MAGNETAR_BROKER_AMQP_PORT:-5672}
+      - 1883=broker:${MAGNETAR_BROKER_MQTT_PORT:-1883}
+      - 8081=broker:${MAGNETAR_BROKER_ROCKETMQ_PORT:-8081}
+      - ${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}=${COMPOSE_PROJECT_NAME}-broker-N:19092
+      - ${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}=${COMPOSE_PROJECT_NAME}-broker-N:16655
+    ports:
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_PORT:-9092}:9092
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_PORT:-6655}:6655
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_AMQP_PORT:-5672}:5672
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_MQTT_PORT:-1883}:1883
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_ROCKETMQ_PORT:-8081}:8081
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}
+      - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}
+    depends_on:
+      broker: { condition: service_healthy }
+    healthcheck: { test: [CMD, probe, magnetar, broker], interval: 5s, timeout: 10s, start_period: 5m }
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    mem_limit: 1g
+    pids_limit: 1024 # each connection is a process
+    logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }
