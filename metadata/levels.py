@@ -103,6 +103,8 @@ LARGE_MESSAGES: Final = 13
 """The format version from which topics accept messages of more than 8 MiB."""
 SHARE_GROUPS: Final = 13
 """The format version that adds the records of Kafka's share groups."""
+REPLICATED_GROUPS: Final = 13
+"""The format version from which the offsets of consumer groups are replicated to other clusters."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -370,6 +370,7 @@ class BrokerParts:
             context.clock,
             context.settings.broker_id,
         )
+        self.site.on_group_change = self.offset_mirror.wake
         shared = GroupContext(
             context.settings.groups,
             context.clock,

@@ -160,6 +160,8 @@ class TopicState:
         if await add_gap_if_restored(self._log, self._level(), self._clock.wall_ms()):
             for subscription in self.subscriptions.values():
                 subscription.pass_gaps()
+        for cursor in self.replication.groups.values():
+            cursor.set_gaps(self._log.gaps)
         self._log.offsets.gaps = self._log.gaps
         self._log.restore_ledger_sizes()
         self._log.transactions.loaded()
@@ -180,6 +182,7 @@ class TopicState:
         """
         log = self._log
         acknowledged = [one.cursor.highest for one in self.subscriptions.values()]
+        acknowledged += [one.highest for one in self.replication.groups.values()]
         acknowledged += [one.used_below for one in self._features]
         ends = log.offsets.start, log.transactions.end_ordinal, log.gaps.end
         log.resume(max([*ends, *acknowledged]), 0)

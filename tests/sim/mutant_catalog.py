@@ -1356,6 +1356,26 @@ CATALOG: tuple[Mutant, ...] = (
         workload="kafka",
     ),
     _mutant(
+        "kafka_offset_passes_unread",
+        "K10: a translated offset follows the last consumed message, not the first unread one",
+        (
+            "broker/features/groups/translation.py",
+            "return None if found.cursor.floor == offset else found.cursor.floor",
+            "return None if found.cursor.highest == offset else found.cursor.highest",
+        ),
+        workload="groups",
+    ),
+    _mutant(
+        "kafka_reset_is_not_a_seek",
+        "K11: a reset stays at its coordinator, and the translated offset undoes it",
+        (
+            "broker/features/groups/translation.py",
+            "if new.reset_ms > (known.reset_ms if known else 0):",
+            "if False:",
+        ),
+        workload="groups",
+    ),
+    _mutant(
         "txn_participant_not_stored",
         "X1: the next coordinator does not know a participant, and commits without it",
         (

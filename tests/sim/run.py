@@ -26,6 +26,7 @@ WORKLOADS = (
     "cluster",
     "sites",
     "values",
+    "groups",
     "resize",
     "compaction",
     "pulsar",

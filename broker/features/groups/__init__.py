@@ -13,7 +13,8 @@ coordinator, and its state ledger stores the members and commits.
 - `consumer_protocol`: the formats of a classic member's subscription and assignment.
 - `coordinator`: runs the groups of one topic, and stores their state.
 - `store`, `records`: what a coordinator stores.
-- `offset_mirror`: copies committed offsets to their partitions.
+- `offset_mirror`: copies committed offsets to their partitions, and translated ones back.
+- `translation`: translates between a group's offsets and the cursors that other clusters share.
 - `offsets_topic`: publishes them to `__consumer_offsets`, for Kafka's monitoring tools.
 
 A share group is a shared subscription of each of its topics:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from enum import Enum
+from enum import Enum, IntEnum
 from typing import Final, NamedTuple
 
 from magnetar.errors import MagnetarError
@@ -217,6 +217,16 @@ class AssignedDescription(NamedTuple):
     """Each member with its target assignment."""
 
 
+class Source(IntEnum):
+    """Where a committed offset comes from. The numbers are stored."""
+
+    CLIENT = 0
+    PEER = 1
+    """It was translated from what the group has consumed in another cluster."""
+    CLIENT_AFTER_PEER = 2
+    """A client has committed it, and an earlier one was translated."""
+
+
 class Commit(NamedTuple):
     """The offset from which a group continues in one partition, or NO_OFFSET for a deletion."""
 
@@ -230,13 +240,23 @@ class Commit(NamedTuple):
     """The coordinator sets it. It never decreases for one group and partition."""
     leader_epoch: int = -1
     """Like `metadata`, it is only returned to clients."""
+    reset_ms: int = 0
+    """When a client last moved the offset back. For a deletion, the time as of which it applies."""
+    source: Source = Source.CLIENT
 
 
 class MirroredOffset(NamedTuple):
-    """A commit on its way to its partition, which is given by its full name."""
+    """A commit on its way to its partition, or a proposal on its way from there to the coordinator.
+
+    The partition is given by its full name.
+    """
 
     topic: str
     topic_created_ms: int
     group: str
     offset: int
     time_ms: int
+    reset_ms: int = 0
+    is_translated: bool = False
+    replaces: int | None = None
+    """In a proposal, the committed offset that the partition knows. `time_ms` is that commit's."""

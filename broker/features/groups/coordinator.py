@@ -13,7 +13,7 @@ from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
 from broker.api.internal_topics import GROUP_TOPICS
-from broker.api.requests import NotServing
+from broker.api.requests import NotServing, TopicDescription
 from broker.features.groups.api import (
     CONSUMER,
     JOINING,
@@ -29,7 +29,9 @@ from broker.features.groups.api import (
     Heartbeat,
     Join,
     Joined,
+    MirroredOffset,
     Problem,
+    Source,
     Synced,
     Wanted,
 )
@@ -51,7 +53,8 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
-from metadata.levels import CONVERTED_GROUPS
+from magnetar.topic import TopicName
+from metadata.levels import CONVERTED_GROUPS, REPLICATED_GROUPS
 
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
@@ -64,6 +67,20 @@ AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 def topic_of(group: str) -> str:
     """Return the name of the internal topic that stores a group."""
     return GROUP_TOPICS[zlib.crc32(group.encode()) % len(GROUP_TOPICS)]
+
+
+def has_moved(commits: Iterable[Commit], topic: TopicDescription) -> bool:
+    """Return whether a group has continued a topic from another cluster.
+
+    It then starts a partition without a commit at offset 0, because it may have begun to read it
+    there (K10).
+    """
+    return any(
+        one.source
+        and one.topic_created_ms >= topic.created_ms
+        and TopicName.parse(one.partition).base.local == topic.name.local
+        for one in commits
+    )
 
 
 class CoordinatorHost(Protocol):
@@ -87,7 +104,7 @@ class GroupContext:
     random: Random
     level: Callable[[], int]
     on_commit: Callable[[], None]
-    """Called when there are commits to mirror."""
+    """Called when there are commits to mirror, or offsets to translate."""
 
 
 class Coordinator:
@@ -107,6 +124,8 @@ class Coordinator:
         self._clock = context.clock
         self._groups: dict[str, Group | AssignedGroup] = {}
         """The groups that have members."""
+        self._consuming: set[str] = set()
+        """Those of them in which a member may be reading, as far as this owner has seen."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._waiting: dict[asyncio.Future[Any], None] = {}
         self._next_expiry_s = 0.0
@@ -154,6 +173,7 @@ class Coordinator:
                 else:
                     respond(group.sync(caller, self._clock.monotonic_s()))
             result: Synced = await future
+        self._note_consuming(name)
         if isinstance(group, AssignedGroup):
             await self._until_members_stored()
         return result
@@ -163,6 +183,7 @@ class Coordinator:
         names = self.wanted_by(name, caller.member_id).topics
         topics = await find(names) if names else None
         self._check_request(name)
+        self._note_consuming(name)
         if isinstance(group := self._group(name), Group):
             group.heartbeat(caller, self._clock.monotonic_s())
             return
@@ -197,6 +218,7 @@ class Coordinator:
             found = await self._convert(name, request, find)
         with self._changing(name, found) as group:
             beat = group.heartbeat(request, self._clock.monotonic_s())
+        self._note_consuming(name)
         await self._until_members_stored()
         return beat
 
@@ -275,6 +297,10 @@ class Coordinator:
             if most >= self._context.limits.max_groups:
                 raise GroupError(Problem.TOO_LARGE)
 
+    def _note_consuming(self, name: str) -> None:
+        if name in self._groups:
+            self._consuming.add(name)
+
     def exists(self, name: str) -> bool:
         """Return whether a group has members, a stored generation or commits."""
         return name in self._groups or name in self._store.groups or name in self._store.commits
@@ -301,6 +327,7 @@ class Coordinator:
             self._groups[name] = after
             if after.is_unused:
                 del self._groups[name]
+                self._consuming.discard(name)
             elif (deadline_s := after.deadline_s) < math.inf:
                 wait_s = max(deadline_s - self._clock.monotonic_s(), 0.001)
                 loop = asyncio.get_running_loop()
@@ -383,14 +410,65 @@ class Coordinator:
         for one in commits:
             stored = known.get(one.partition, one)
             if stored.time_ms <= one.time_ms or stored.offset < one.offset:
-                latest.append(one._replace(time_ms=max(one.time_ms, stored.time_ms)))
+                latest.append(self._of_client(name, one, max(one.time_ms, stored.time_ms)))
         self._context.on_commit()
         self._write([*committed(name, latest)])
 
     def _committed(self, name: str, commits: Iterable[Commit]) -> list[GroupRecord]:
         time_ms = max(self._clock.wall_ms(), self._store.time_ms)
         self._context.on_commit()
-        return [*committed(name, [one._replace(time_ms=time_ms) for one in commits])]
+        return [*committed(name, [self._of_client(name, one, time_ms) for one in commits])]
+
+    def _of_client(self, name: str, commit: Commit, time_ms: int) -> Commit:
+        """Return a commit with its time and source, and mark it if it moves the offset back."""
+        before = self._store.latest(name, commit.partition)
+        if before is None or self._context.level() < REPLICATED_GROUPS:
+            return commit._replace(time_ms=time_ms, reset_ms=0, source=Source.CLIENT)
+        reset_ms, is_same_topic = before.reset_ms, commit[:2] == before[:2]
+        if commit.offset < before.offset or before.offset == NO_OFFSET:
+            reset_ms = max(time_ms, reset_ms + 1)
+        has_moved = before.source and before.offset != NO_OFFSET and is_same_topic
+        return commit._replace(
+            time_ms=time_ms,
+            reset_ms=commit.reset_ms or reset_ms,
+            source=Source.CLIENT_AFTER_PEER if has_moved else Source.CLIENT,
+        )
+
+    def adopt(self, partition: str, proposal: MirroredOffset) -> None:
+        """Store an offset or a deletion from another cluster, unless clients here have priority.
+
+        The limits on groups and offsets do not apply, because the other cluster has checked them.
+        """
+        name = proposal.group
+        self._check_request(name)
+        before = self._store.latest(name, partition)
+        if self._context.level() < REPLICATED_GROUPS or not self._is_current(proposal, before):
+            return
+        if partition in self.pending_partitions(name):
+            return
+        if proposal.offset != NO_OFFSET and name in self._consuming:
+            return
+        time_ms = max(self._clock.wall_ms(), self._store.time_ms)
+        new = Commit(partition, proposal.topic_created_ms, proposal.offset, time_ms=time_ms)
+        new = new._replace(reset_ms=before.reset_ms if before else 0, source=Source.PEER)
+        is_used = name in self._groups or self._store.used_ms(name) >= proposal.reset_ms
+        if before and proposal.offset == NO_OFFSET and is_used:  # K12: it returns to the peer
+            new = self._of_client(name, before._replace(reset_ms=new.reset_ms + 1), time_ms)
+        self._context.on_commit()
+        self._write([*committed(name, [new])])
+
+    def _is_current(self, proposal: MirroredOffset, before: Commit | None) -> bool:
+        """Return whether the partition knew all commits of clients when it proposed (K11)."""
+        if before is None:
+            return True
+        if before.topic_created_ms > proposal.topic_created_ms:
+            return False
+        if before.source is Source.PEER:
+            return True
+        is_known = proposal.replaces in (before.offset, NO_OFFSET)
+        return (proposal.group, before.partition) not in self._store.unmirrored and (
+            is_known or before.time_ms <= proposal.time_ms
+        )
 
     async def offsets(self, name: str) -> dict[str, Commit]:
         """Return a group's commits by partition, once they are known to be the latest (K5)."""
@@ -407,10 +485,13 @@ class Coordinator:
         if records := self._deletions(name, partitions):
             await done(partial(self._write, records))
 
-    def _deletions(self, name: str, partitions: Iterable[str]) -> list[GroupRecord]:
+    def _deletions(
+        self, name: str, partitions: Iterable[str], as_of_ms: int = 0
+    ) -> list[GroupRecord]:
         known = self._store.commits.get(name, {})
+        found = [known[one] for one in partitions if one in known]
         return self._committed(
-            name, [known[one]._replace(offset=NO_OFFSET) for one in partitions if one in known]
+            name, [one._replace(offset=NO_OFFSET, reset_ms=as_of_ms) for one in found]
         )
 
     async def unmirrored(self) -> list[tuple[str, Commit]]:
@@ -448,21 +529,25 @@ class Coordinator:
             raise GroupError(Problem.NOT_EMPTY)
         await done(partial(self._delete, name))
 
-    def _delete(self, name: str, on_done: OnDone = lambda _error: None) -> None:
-        deletions = self._deletions(name, self._store.commits.get(name, ()))
+    def _delete(self, name: str, on_done: OnDone = lambda _error: None, as_of_ms: int = 0) -> None:
+        deletions = self._deletions(name, self._store.commits.get(name, ()), as_of_ms)
         self._write([*deletions, GroupDeleted(name)], on_done)
 
     def maintain(self) -> None:
-        """Delete the groups that have had no member and no commit for the retention time."""
+        """Delete the groups that have had no member and no commit for the retention time.
+
+        A group that last ran in another cluster expires there (K12).
+        """
         if self._clock.monotonic_s() < self._next_expiry_s:
             return
         self._next_expiry_s = self._clock.monotonic_s() + EXPIRY_INTERVAL_S
         for name in sorted(self._store.names - {*self._groups}):
-            commits, stored = self._store.commits.get(name, {}), self._store.groups.get(name)
-            used_ms = max([stored.time_ms if stored else 0, *(x.time_ms for x in commits.values())])
+            commits, used_ms = self._store.commits.get(name, {}), self._store.used_ms(name)
+            if any(one.time_ms > used_ms for one in commits.values()):
+                continue
             kept_ms = self._context.limits.retention_ms if commits else EXPIRY_INTERVAL_S * 1000
             if used_ms + kept_ms <= self._clock.wall_ms() and not self.pending_partitions(name):
-                self._delete(name)
+                self._delete(name, as_of_ms=int(self._clock.wall_ms() - kept_ms))
 
     def close(self, error: MagnetarError) -> None:
         """Stop the timers, and fail the waiting joins and syncs with `error`."""

@@ -1,13 +1,14 @@
 """Plugs consumer groups into a topic.
 
 An internal topic stores groups, and its owner is their coordinator. Any other topic stores a copy
-of each group's committed offset, for which it keeps messages and reports a backlog (K6).
+of each group's committed offset, for which it keeps messages and reports a backlog (K6), and
+which it translates for other clusters.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from broker.features.groups import records
@@ -16,6 +17,7 @@ from broker.features.groups.coordinator import Coordinator, GroupContext
 from broker.features.groups.records import GroupPositioned, GroupRecord, OffsetsPending
 from broker.features.groups.share_members import ShareMembers
 from broker.features.groups.store import GroupStore
+from broker.features.groups.translation import Translation
 from broker.topic.feature import TopicFeature
 from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind
@@ -41,6 +43,10 @@ class Groups(TopicFeature):
         self.coordinator: Coordinator | None = None
         self.share_members = ShareMembers(context.limits, context.clock)
 
+    @cached_property
+    def translation(self) -> Translation:
+        return Translation(self._topic, self.positions)
+
     def open_coordinator(self) -> Coordinator:
         """Return the coordinator of the groups that this internal topic stores."""
         if self.coordinator is None:
@@ -54,7 +60,12 @@ class Groups(TopicFeature):
         if known is None or known.time_ms <= mirrored.time_ms:
             # Loading moves the log's end offset up to this copy, and clients may commit any offset.
             offset = min(mirrored.offset, self._topic.log.end_ordinal)
-            self.restore(record := GroupPositioned(mirrored.group, offset, mirrored.time_ms))
+            record = GroupPositioned(
+                mirrored.group, offset, mirrored.time_ms, mirrored.reset_ms, mirrored.is_translated
+            )
+            self.translation.committed(record)  # first, so that a retry repeats it after a crash
+            self.restore(record)
+            self._translate_soon()
             await done(partial(self._topic.write_state, record))
 
     def restore(self, record: GroupRecord | GroupPositioned | OffsetsPending) -> None:
@@ -76,8 +87,11 @@ class Groups(TopicFeature):
         policies = self._topic.policies
         evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
         keeps = not (policies.retention_ms or evicts)  # K6
+        offsets = self.translation.floors()
         for name, position in self.positions.items():
-            yield Hold(GROUP, name, position.offset, keeps)
+            offsets[name] = min(position.offset, offsets.get(name, position.offset))
+        for name, offset in offsets.items():
+            yield Hold(GROUP, name, offset, keeps)
 
     @property
     def in_use(self) -> bool:
@@ -87,11 +101,25 @@ class Groups(TopicFeature):
     def prevents_deletion(self) -> str:
         return "it stores consumer groups" if self._store.commits else ""
 
+    @staticmethod
+    def is_needed(topic: Topic) -> bool:
+        return bool(topic.state.replication.groups)
+
     def loaded(self) -> None:
         if self._store.names or self._store.unmirrored:
             self.open_coordinator()
+        self._translate_soon()
+
+    def policies_changed(self) -> None:
+        self._translate_soon()
+
+    def _translate_soon(self) -> None:
+        topic = self._topic
+        if self.is_needed(topic) or (self.positions and topic.policies.replicate_subscriptions):
+            self._context.on_commit()
 
     def maintain(self) -> None:
+        self._translate_soon()
         if self.coordinator is not None:
             self.coordinator.maintain()
 

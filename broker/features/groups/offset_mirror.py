@@ -2,13 +2,16 @@
 
 A partition uses its copies to report the backlog of groups, and to keep their messages if it has no
 retention (K6). Clients get offsets from the coordinator.
+
+In the other direction, a replicated partition proposes the offsets that it has translated from
+other clusters, until its copy shows that the coordinator has stored them (K11).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -18,10 +21,11 @@ from broker.api.requests import SYSTEM
 from broker.cluster.leaders import Leaders
 from broker.cluster.owner_calls import call_owners
 from broker.cluster.ownership.topic_registry import TopicRegistry
-from broker.features.groups.api import Commit, MirroredOffset
-from broker.features.groups.coordinator import Coordinator
+from broker.features.groups.api import Commit, MirroredOffset, Source
+from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups
 from broker.features.groups.offsets_topic import OffsetsTopic
+from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.runtime.clock import Clock
@@ -71,11 +75,25 @@ class OffsetMirror:
             await self._clock.sleep(INTERVAL_S)
             self._due.clear()
             with acting_as(SYSTEM):
-                await all_done(
+                mirroring = [
                     self._mirror(TopicName.parse(topic.name), groups.coordinator)
                     for topic in self._registry.all()
                     if (groups := topic.features.get(Groups)) and groups.coordinator is not None
-                )
+                ]
+                await all_done(mirroring)
+                await self._propose()
+
+    async def _propose(self) -> None:
+        by_coordinator: dict[str, list[MirroredOffset]] = {}
+        for one in [x for topic in self._registry.all() for x in _proposals(topic)]:
+            self.wake()
+            try:
+                name = await self._leaders.coordinator_topic(_groups_topic(one))
+            except MagnetarError as error:
+                _log.info("%s: translating offsets was postponed: %r", one.topic, error)
+                return
+            by_coordinator.setdefault(name.full, []).append(one)
+        await self._deliver(by_coordinator)
 
     async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
         try:
@@ -93,28 +111,35 @@ class OffsetMirror:
 
     async def _copy(self, topic: TopicName, commits: Sequence[GroupCommit]) -> list[GroupCommit]:
         """Return the commits that were copied."""
-        by_partition: dict[str, list[GroupCommit]] = {}
-        for group, one in commits:
-            by_partition.setdefault(_sibling(topic, one.partition).full, []).append((group, one))
-        copied: dict[GroupCommit, None] = {}
+        copies = {_mirrored(topic, *one): one for one in commits}
+        by_partition: dict[str, list[MirroredOffset]] = {}
+        for one in copies:
+            by_partition.setdefault(one.topic, []).append(one)
+        return [copies[one] for one in await self._deliver(by_partition)]
 
-        async def copy_to(owner: BrokerRegistration, partitions: list[str]) -> None:
+    async def _deliver(
+        self, by_topic: Mapping[str, Sequence[MirroredOffset]]
+    ) -> list[MirroredOffset]:
+        """Send offsets to the owners of topics, and return those that they have handled."""
+        copied: dict[MirroredOffset, None] = {}
+
+        async def copy_to(owner: BrokerRegistration, topics: list[str]) -> None:
             is_here = owner.broker_id == self._broker_id
             receive: Receive = self.receive if is_here else partial(self._send, owner)
-            own = [one for name in partitions for one in by_partition[name] if one not in copied]
+            own = [one for name in topics for one in by_topic[name] if one not in copied]
             for start in range(0, len(own), OFFSETS_PER_CALL):
                 some = own[start : start + OFFSETS_PER_CALL]
                 async with asyncio.timeout(2 * TIMEOUT_S):
-                    done = await receive([_mirrored(topic, *one) for one in some])
+                    done = await receive(some)
                 copied.update((some[index], None) for index in done)
 
-        failures = await call_owners(self._leaders, by_partition, copy_to)
-        for error in dict.fromkeys(failures.values()):
+        failures = await call_owners(self._leaders, by_topic, copy_to)
+        for error, topic in {error: topic for topic, error in failures.items()}.items():
             _log.info("%s: some committed offsets were not copied: %s", topic, error)
         return [*copied]
 
     async def receive(self, offsets: Sequence[MirroredOffset]) -> Sequence[int]:
-        """Store copies in this broker's partitions, and return the indexes of those done."""
+        """Store copies and proposals at this broker, and return the indexes of those done."""
         stored: list[int] = []
 
         async def store(index: int, offset: MirroredOffset) -> None:
@@ -129,6 +154,10 @@ class OffsetMirror:
 
     async def _store(self, offset: MirroredOffset) -> None:
         name = TopicName.parse(offset.topic)
+        if offset.replaces is not None:
+            groups = (await self._leaders.open_hidden(_groups_topic(offset))).features.open(Groups)
+            groups.open_coordinator().adopt(name.local, offset)
+            return
         with suppress(TopicNotFound):
             topic = await self._leaders.open(name)
             whole = await self._leaders.describe(name.base)
@@ -143,7 +172,20 @@ def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
         group,
         commit.offset,
         commit.time_ms,
+        commit.reset_ms,
+        commit.source is Source.PEER,
     )
+
+
+def _proposals(topic: Topic) -> list[MirroredOffset]:
+    if topic.closing or not topic.state.replication.tracking:
+        return []
+    groups = topic.features.open(Groups) if Groups.is_needed(topic) else topic.features.get(Groups)
+    return [] if groups is None else groups.translation.proposals()
+
+
+def _groups_topic(offset: MirroredOffset) -> TopicName:
+    return _sibling(TopicName.parse(offset.topic), topic_of(offset.group))
 
 
 def _sibling(topic: TopicName, local: str) -> TopicName:

@@ -13,6 +13,7 @@ from broker.features.groups.api import (
     Commit,
     MemberInfo,
     Partition,
+    Source,
     SubscribedTopic,
     Wanted,
 )
@@ -24,11 +25,16 @@ from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
 @dataclass(frozen=True, slots=True)
 class GroupPositioned(FeatureRecord):
-    """A copy of a group's committed offset, at most the end offset. -1 removes the group."""
+    """A copy of a group's committed offset, at most the end offset. -1 removes the group.
+
+    The last two fields need level `REPLICATED_GROUPS`.
+    """
 
     group: str
     offset: int
     time_ms: int
+    reset_ms: int = 0
+    is_translated: bool = False
 
 
 # --- in the topic of a coordinator
@@ -79,6 +85,8 @@ class GroupDeleted(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class OffsetsCommitted(FeatureRecord):
+    """A record of commits. Their `reset_ms` and `source` need level `REPLICATED_GROUPS`."""
+
     group: str
     commits: tuple[Commit, ...]
 
@@ -122,11 +130,16 @@ class _Kind(IntEnum):
     MEMBER_REMOVED = 72
     CLASSIC_MEMBER_STORED = 73
     GROUP_CONVERTED = 74
+    POSITIONED_WITH_SOURCE = 75
+    COMMITTED_WITH_SOURCE = 76
     OFFSETS_PENDING = 83
 
 
 def _write(record: _Record) -> Writer:
     match record:
+        case GroupPositioned() if record.reset_ms or record.is_translated:
+            out = Writer(_Kind.POSITIONED_WITH_SOURCE).values(record.group, record.offset + 1)
+            return out.values(record.time_ms, record.reset_ms, record.is_translated)
         case GroupPositioned():
             out = Writer(_Kind.GROUP_POSITIONED)
             return out.values(record.group, record.offset + 1, record.time_ms)
@@ -134,6 +147,12 @@ def _write(record: _Record) -> Writer:
             return _write_group(record)
         case GroupDeleted():
             return Writer(_Kind.GROUP_DELETED).values(record.group)
+        case OffsetsCommitted() if any(one.reset_ms or one.source for one in record.commits):
+            out = Writer(_Kind.COMMITTED_WITH_SOURCE).values(record.group)
+            _write_commits(out, record.commits)
+            for one in record.commits:
+                out.values(one.reset_ms, one.source)
+            return out
         case OffsetsCommitted():
             out = Writer(_Kind.OFFSETS_COMMITTED).values(record.group)
             return _write_commits(out, record.commits)
@@ -234,6 +253,14 @@ def _read_commits(data: Reader) -> tuple[Commit, ...]:
     return tuple(_read_commit(data) for _ in range(data.number()))
 
 
+def _read_with_sources(data: Reader) -> OffsetsCommitted:
+    group, commits = data.text(), _read_commits(data)
+    return OffsetsCommitted(
+        group,
+        tuple(x._replace(reset_ms=data.number(), source=Source(data.number())) for x in commits),
+    )
+
+
 def _read_commit(data: Reader) -> Commit:
     head = data.text(), data.number(), data.number() - 1
     return Commit(*head, data.text(), data.number(), data.number() - 1)
@@ -243,6 +270,10 @@ _READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
     _Kind.GROUP_POSITIONED: lambda data: GroupPositioned(
         data.text(), data.number() - 1, data.number()
     ),
+    _Kind.POSITIONED_WITH_SOURCE: lambda data: GroupPositioned(
+        data.text(), data.number() - 1, data.number(), data.number(), bool(data.number())
+    ),
+    _Kind.COMMITTED_WITH_SOURCE: _read_with_sources,
     _Kind.GROUP_STORED: _read_group,
     _Kind.GROUP_DELETED: lambda data: GroupDeleted(data.text()),
     _Kind.OFFSETS_COMMITTED: lambda data: OffsetsCommitted(data.text(), _read_commits(data)),

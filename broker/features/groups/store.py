@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit
+from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit, Source
 from broker.features.groups.records import (
     GroupConverted,
     GroupDeleted,
@@ -51,6 +51,16 @@ class GroupStore:
         times_ms = (one.time_ms for one in self.unmirrored.values())
         return OffsetsMirrored(min(times_ms, default=self.time_ms + 1))
 
+    def latest(self, group: str, partition: str) -> Commit | None:
+        """Return a group's commit, or its deletion as long as the partition may not know of it."""
+        return self.commits.get(group, {}).get(partition) or self.unmirrored.get((group, partition))
+
+    def used_ms(self, group: str) -> int:
+        """Return when a group last changed its members or committed in this cluster."""
+        commits, stored = self.commits.get(group, {}).values(), self.groups.get(group)
+        times_ms = [one.time_ms for one in commits if one.source is not Source.PEER]
+        return max([stored.time_ms if stored else 0, *times_ms])
+
     def apply(self, record: GroupRecord) -> None:
         match record:
             case GroupStored():
@@ -83,7 +93,8 @@ class GroupStore:
         self.count -= len(known)
         for one in commits:
             before, key = known.get(one.partition), (group, one.partition)
-            if before is None or before[:3] != one[:3] or key in self.unmirrored:
+            is_same = before and (before[:3], before.reset_ms) == (one[:3], one.reset_ms)
+            if not is_same or one.source is Source.PEER or key in self.unmirrored:
                 self.unmirrored[key] = one
             known[one.partition] = one
             self.time_ms = max(self.time_ms, one.time_ms)

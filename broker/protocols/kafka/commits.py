@@ -17,7 +17,7 @@ from broker.features.groups.api import (
     Problem,
 )
 from broker.features.groups.consumer_protocol import topics_in
-from broker.features.groups.coordinator import MAX_METADATA_BYTES
+from broker.features.groups.coordinator import MAX_METADATA_BYTES, has_moved
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Code, code_of
 from broker.protocols.kafka.messages import commits as wire
@@ -94,7 +94,8 @@ class Commits:
         everything = [wire.WantedOffsets(name, one.indexes) for name, one in topics.items()]
         for one in everything if wanted is None else _without_repeats(wanted):
             topic = topics.get(one.name)
-            offsets = [await self._offset(topic, index, commits, pending) for index in one.indexes]
+            default = 0 if topic and has_moved(commits.values(), topic) else NO_OFFSET
+            offsets = [await self._offset(topic, x, commits, pending, default) for x in one.indexes]
             if one.name in refused:
                 code = Code.TOPIC_AUTHORIZATION_FAILED
                 offsets = [wire.PartitionOffset(index, error=code) for index in one.indexes]
@@ -140,6 +141,7 @@ class Commits:
         index: int,
         commits: dict[str, Commit],
         pending: set[str],
+        default: int,
     ) -> wire.PartitionOffset:
         if topic is not None and index in topic.indexes:
             if topic.partition(index).local in pending:
@@ -153,6 +155,7 @@ class Commits:
                 return wire.PartitionOffset(
                     index, commit.offset, commit.leader_epoch, commit.metadata
                 )
+            return wire.PartitionOffset(index, default)
         return wire.PartitionOffset(index)
 
     async def delete(self, request: wire.OffsetDeleteRequest) -> wire.OffsetDeleteResponse:

@@ -15,6 +15,7 @@ Modules, in reading order:
 
 - `topic_replication`: starts and stops the replication of one topic
 - `replica`: gives the other modules access to the local topic and its state
+- `group_cursor`: what a consumer group has consumed, which is replicated like a subscription
 - `routes`: decides which clusters' messages are sent to which peer
 - `replicator`: tracks what one peer has confirmed, and reopens failed links
 - `comparison`: finds the messages that a peer lacks when a link opens

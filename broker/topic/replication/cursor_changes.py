@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from broker.topic.replication.replica import Replica
+from broker.topic.replication.group_cursor import GroupCursor, group_named
+from broker.topic.replication.replica import Replica, SharedCursor
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_mask
 from broker.topic.state.origin_map import Run
 from broker.topic.state.replication_records import SubscriptionShared
@@ -79,6 +80,8 @@ class CursorChanges:
         self._views: dict[str, _PeerView] = {}
         self.ignored = False
         """Whether the peer ignores subscription changes from this cluster."""
+        self.accepts_groups = True
+        """Whether the peer accepts the cursors of consumer groups, as far as is known."""
 
     def reset(self) -> None:
         """Forget what was sent, so that a new link sends everything again."""
@@ -87,14 +90,16 @@ class CursorChanges:
             for name, view in self._views.items()
         }
 
-    def _all(self) -> Iterator[tuple[SubscriptionShared, Subscription | None, _PeerView]]:
+    def _all(self) -> Iterator[tuple[SubscriptionShared, SharedCursor | None, _PeerView]]:
         replicated = self._replica.state.shared if self._replica.is_listed else {}
+        if not self.accepts_groups:
+            replicated = {name: one for name, one in replicated.items() if not group_named(name)}
         for name in self._views.keys() - replicated.keys():
             del self._views[name]
         for name, shared in replicated.items():
             if name not in self._views or self._views[name].generation != shared.generation:
                 self._views[name] = _PeerView(shared.generation)
-            found = None if shared.deleted else self._replica.ledger.subscriptions.get(name)
+            found = None if shared.deleted else self._replica.cursor_named(name)
             yield shared, found, self._views[name]
 
     def any_acknowledged(self, first: int, end: int) -> bool:
@@ -115,16 +120,27 @@ class CursorChanges:
             return (
                 "subscriptions are not replicated, because the peer's replication_clusters differ"
             )
+        if not self.accepts_groups and self._replica.state.groups and self._replica.is_listed:
+            return (
+                "the offsets of consumer groups are not replicated, because that needs release 0.4"
+                " on all brokers of the peer"
+            )
         return next(
             (
-                f"the backlog of subscription {one.name!r} is beyond the limit of origin runs"
+                f"the backlog of {_described(one)} is beyond the limit of origin runs"
                 f" ({self._replica.limits.origin_runs:,}; setting replication.origin_runs), so its"
                 " oldest messages must be acknowledged in each cluster"
                 for _, one, _ in self._all()
-                if one and one.cursor.floor < self._origins.first
+                if one and self._is_beyond_origins(one)
             ),
             "",
         )
+
+    def _is_beyond_origins(self, one: SharedCursor) -> bool:
+        floor = one.cursor.floor
+        if isinstance(one, GroupCursor):  # unlike a subscription, it can stay at deleted messages
+            floor = max(floor, self._replica.readable_start)
+        return floor < self._origins.first
 
     def lags(self) -> tuple[SubscriptionLag, ...]:
         """Return the replication lag of each subscription.
@@ -134,13 +150,13 @@ class CursorChanges:
         """
         return tuple(self._lag(one, view) for _, one, view in self._all() if one is not None)
 
-    def _lag(self, subscription: Subscription, view: _PeerView) -> SubscriptionLag:
+    def _lag(self, subscription: SharedCursor, view: _PeerView) -> SubscriptionLag:
         log, floor = self._replica.log, view.confirmed.floor
         size, confirmed = _size(subscription.cursor, log.gaps), _size(view.confirmed, log.gaps)
         behind = log.messages_between(floor, log.end_ordinal)
         pending = max(size - confirmed, 0 if view.known else 1)
         return SubscriptionLag(
-            subscription.name,
+            _described(subscription) if group_named(subscription.name) else subscription.name,
             pending,
             confirmed,
             pending and log.index.bytes_from(floor) * pending // max(behind, 1),
@@ -166,7 +182,6 @@ class CursorChanges:
                 if is_new:
                     yield update, lambda: None
                 continue
-            update.type = pb.SubscriptionType.ValueType(subscription.kind)
             cursor = subscription.cursor
             compacted = self._replica.log.compacted_run
             update.is_past_values = cursor.floor >= (
@@ -174,6 +189,9 @@ class CursorChanges:
             )
             if is_new and shared.generation:
                 update.rewound.extend(self._range(cursor.floor, self._origins.end))
+                update.rewinds_all = isinstance(subscription, GroupCursor) and (
+                    cursor.floor < self._origins.first or self._replica.is_compacted
+                )
                 update.seek_scope.extend(
                     self._replica.span_of(Run(0, end, ledger, 0))
                     for ledger, end in shared.seek_scope
@@ -189,7 +207,9 @@ class CursorChanges:
                     self._add(update, skipped, run, mask)
             sent.advance(floor)
             sent.add_chunks(chunks)
-            update.failed.extend(self._failures(subscription, view, below))
+            if isinstance(subscription, Subscription):
+                update.type = pb.SubscriptionType.ValueType(subscription.kind)
+                update.failed.extend(self._failures(subscription, view, below))
             if is_new or floor > before or chunks or update.failed:
                 yield update, partial(view.confirm, floor, chunks)
 
@@ -245,6 +265,11 @@ class CursorChanges:
             if count
             for run, bits in self._masked(first, mask)
         ]
+
+
+def _described(one: SharedCursor) -> str:
+    group = group_named(one.name)
+    return f"consumer group {group!r}" if group else f"subscription {one.name!r}"
 
 
 def _new_chunks(cursor: Cursor, sent: Cursor, below: int) -> Iterator[tuple[int, int]]:

@@ -76,6 +76,7 @@ class _Inbound(NamedTuple):
 
     ended: asyncio.Event
     is_listed: bool
+    accepts_groups: bool
 
 
 class Receiver:
@@ -101,7 +102,8 @@ class Receiver:
         self._topic.refuse_if_closing()
         if sender in self.links:
             self.links[sender].ended.set()
-        inbound = self.links[sender] = _Inbound(asyncio.Event(), replica.lists(sender))
+        inbound = _Inbound(asyncio.Event(), replica.lists(sender), replica.accepts_groups)
+        self.links[sender] = inbound
         received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
         reply = pb.ReplicateReply(
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
@@ -109,6 +111,7 @@ class Receiver:
             ignores_subscriptions=not inbound.is_listed,
             entry_formats=entry_formats(replica.site.level()),
             compares_values=replica.compares_values,
+            accepts_groups=inbound.accepts_groups,
         )
         try:
             await link.write(reply.SerializeToString())
@@ -125,10 +128,13 @@ class Receiver:
         """Close the links of peers that were added to or removed from `replication_clusters`.
 
         That policy decides whether a peer's subscription updates are accepted, so the peer must
-        start again on a new link.
+        start again on a new link. So must all peers once this cluster accepts consumer groups.
         """
         for sender, inbound in self.links.items():
-            if inbound.is_listed != self._replica.lists(sender):
+            if (
+                inbound.is_listed != self._replica.lists(sender)
+                or inbound.accepts_groups != self._replica.accepts_groups
+            ):
                 inbound.ended.set()
 
     @cached_property
@@ -147,8 +153,8 @@ class Receiver:
         await ended.wait()
         self._topic.refuse_if_closing()
         raise ConnectionFailed(
-            "replication link closed: either the peer cluster opened a newer link, or the"
-            " replication_clusters policy changed"
+            "replication link closed: the peer cluster opened a newer link, the"
+            " replication_clusters policy changed, or this cluster was upgraded"
         )
 
     async def _until(self, condition: Callable[[], bool]) -> None:
@@ -180,6 +186,8 @@ class Receiver:
             # A frame can be read after a policy change, before `follow` has ended the link.
             if not (inbound.is_listed and self._replica.lists(sender)):
                 frame.ClearField("subscriptions")
+            if inbound.accepts_groups and not self._replica.accepts_groups:
+                raise ConnectionFailed("replication link closed: an older broker has joined")
             # First, so that no consumer here gets a message that arrives acknowledged.
             self._note_arriving(frame.copies)
             for update in frame.subscriptions:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -20,10 +20,12 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.publishing.publish_gate import PublishGate
+from broker.topic.replication.group_cursor import GroupCursor, group_named
 from broker.topic.replication.link import Dialer, NoDialer
 from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.cursor import Cursor
 from broker.topic.state.origin_map import HERE, OriginLedger, Run
-from broker.topic.state.replication_records import Progress, ReplicationRecord
+from broker.topic.state.replication_records import GroupAdvanced, Progress, ReplicationRecord
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import StateRecord
@@ -34,11 +36,13 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
-from metadata.levels import REPLICATED_VALUES
+from metadata.levels import REPLICATED_GROUPS, REPLICATED_VALUES
 from metadata.partitioned_topics import AnyTopicRecord
 from tenants.policies import TopicPolicies
 
 MAX_DISCARD_SERIES: Final = 1_000
+
+SharedCursor = Subscription | GroupCursor
 
 
 @dataclass(slots=True)
@@ -55,6 +59,8 @@ class Site:
     until_reached: UntilReached
     schemas: SchemaRegistry
     dialer: Dialer = field(default_factory=NoDialer)
+    on_group_change: Callable[[], None] = lambda: None
+    """Called when a consumer group's cursor has changed or is deleted, in any topic."""
     sending_values: asyncio.Lock = field(default_factory=asyncio.Lock)
     receiving_values: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held for each comparison of values, so that a broker has at most two tables of them."""
@@ -129,6 +135,7 @@ class Replica:
         self.site = site
         self.limits = site.limits.replication
         self.clock = site.clock
+        self.on_group_change = site.on_group_change
 
     @property
     def origin(self) -> str:
@@ -170,6 +177,48 @@ class Replica:
     @property
     def compares_values(self) -> bool:
         return self.state.verifies and self.site.level() >= REPLICATED_VALUES
+
+    @property
+    def readable_start(self) -> int:
+        """An ordinal below which no client can read. It is exact once `first_ordinal` has run."""
+        log, ledgers = self.log, self.log.managed.record.ledgers
+        if log.compacted_run is not None:
+            first = log.compacted_run.start
+        elif ledgers and log.managed.entries_of(ledgers[0]):
+            first = log.index.first_ordinal_of(ledgers[0].ledger_id) or 0
+        else:
+            first = 0 if ledgers[1:] else log.end_ordinal
+        return max(first, log.offsets.start)
+
+    @property
+    def accepts_groups(self) -> bool:
+        """Whether all brokers of this cluster can read the cursors of consumer groups."""
+        return self.site.level() >= REPLICATED_GROUPS
+
+    def cursor_named(self, name: str) -> SharedCursor | None:
+        """Return the subscription or the group's cursor that peers know by this name."""
+        return self.group(name) if group_named(name) else self.ledger.subscriptions.get(name)
+
+    def group(self, name: str) -> GroupCursor | None:
+        cursor = self.state.groups.get(name)
+        return None if cursor is None else GroupCursor(name, cursor, self._record_group)
+
+    def cursors(self) -> Iterator[SharedCursor]:
+        """Yield all subscriptions, replicated or not, and the cursors of all groups."""
+        yield from self.ledger.subscriptions.values()
+        for name, cursor in self.state.groups.items():
+            yield GroupCursor(name, cursor, self._record_group)
+
+    def add_group(self, name: str, floor: int) -> GroupCursor:
+        """Create a group's cursor. The caller must record it as shared before it awaits."""
+        self.state.groups[name] = Cursor(floor, self.log.gaps)
+        added = GroupCursor(name, self.state.groups[name], self._record_group)
+        added.reset(floor)
+        return added
+
+    def _record_group(self, record: GroupAdvanced) -> None:
+        self.record(record)
+        self.on_group_change()
 
     async def values_start(self) -> int:
         """Return the ordinal from which a compacted topic has lost no value."""

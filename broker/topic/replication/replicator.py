@@ -165,6 +165,7 @@ class Replicator:
             self._selection.peer_formats = reply.entry_formats
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
+            self.changes.accepts_groups = reply.accepts_groups
             self.sender = Sender(
                 replica, self._route, self._selection, self.changes, self._confirmed
             )

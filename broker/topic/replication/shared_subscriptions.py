@@ -1,4 +1,7 @@
-"""Tracks which subscriptions are replicated, and applies the subscription updates from peers."""
+"""Tracks which subscriptions are replicated, and applies the subscription updates from peers.
+
+The cursor of a consumer group counts as a subscription here.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,8 @@ from typing import Final
 
 from broker.api.requests import SubscriptionKind
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.replica import Replica
+from broker.topic.replication.group_cursor import GroupCursor, group_named
+from broker.topic.replication.replica import Replica, SharedCursor
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, OrdinalBitmap, full_mask
 from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
 from broker.topic.state.replication_records import BacklogDropped, SubscriptionShared
@@ -50,9 +54,43 @@ class SharedSubscriptions:
             return
         is_recorded = subscription.created is None or subscription.created.done()
         if is_recorded and self._replica.site.level() >= REPLICATION:
-            deleted = self._state.shared.get(name)
-            generation = deleted.generation + 1 if deleted else 0
-            self._replica.record(SubscriptionShared(name, generation, subscription.start))
+            self._record_shared(name, subscription.start)
+
+    def _record_shared(self, name: str, start: int) -> None:
+        deleted = self._state.shared.get(name)
+        generation = deleted.generation + 1 if deleted else 0
+        self._replica.record(SubscriptionShared(name, generation, start))
+
+    def group(self, name: str) -> GroupCursor | None:
+        """Return the cursor of a consumer group, if that is replicated."""
+        return self._replica.group(name)
+
+    def share_group(self, name: str, start: int) -> None:
+        """Create a group's cursor at the offset `start`, unless it exists."""
+        if name not in self:
+            self._replica.add_group(name, start)
+            self._record_shared(name, start)
+
+    def seek_group(self, group: GroupCursor, floor: int) -> None:
+        """Move a group's cursor to the offset `floor`, in all clusters (G6)."""
+        self.seeking(group.name, floor)
+        group.reset(floor)
+        self.rewound(group.name, floor)
+
+    def delete_group(self, name: str, time_ms: int) -> None:
+        """Delete a group's cursor as of `time_ms`, in all clusters (K12)."""
+        if name in self:
+            self.deleting(name, time_ms)
+            self._replica.on_group_change()
+
+    def skip_unreadable(self, group: GroupCursor) -> None:
+        """Move a group's cursor past deleted and aborted messages, which no peer can report."""
+        cursor, start = group.cursor, self._replica.readable_start
+        if cursor.floor < start:
+            self.dropping(group.name, start)
+            group.acknowledge_ordinals([(0, start, -1)])
+        aborted = self._replica.log.transactions.aborted.between(cursor.floor, cursor.highest)
+        group.acknowledge_ordinals([(first, end, -1) for first, end in aborted])
 
     def seeking(self, name: str, floor: int) -> None:
         if name in self:
@@ -94,13 +132,13 @@ class SharedSubscriptions:
         if floor < self._state.dropped_below.get(name, 0):
             self._replica.record(BacklogDropped(name, floor))
 
-    def deleting(self, name: str) -> None:
-        """Record that a subscription is being deleted.
+    def deleting(self, name: str, time_ms: int = 0) -> None:
+        """Record that a subscription is being deleted, as of `time_ms` or by default now.
 
         The deletion is sent to peers only if this cluster is in `replication_clusters`.
         """
         if name in self and self._replica.is_listed:
-            self._replica.record(replace(self._next_generation(name), deleted=True))
+            self._replica.record(replace(self._next_generation(name, time_ms), deleted=True))
         elif name in self:
             self._replica.record(SubscriptionShared(name, deleted=True))
 
@@ -120,17 +158,17 @@ class SharedSubscriptions:
 
         They stay excluded even if this cluster is later added to `replication_clusters` again.
         """
-        for name, subscription in self._subscriptions.items():
-            self.dropping(name, subscription.cursor.highest)
+        for one in self._replica.cursors():
+            self.dropping(one.name, one.cursor.highest)
 
-    def _next_generation(self, name: str) -> SubscriptionShared:
+    def _next_generation(self, name: str, time_ms: int = 0) -> SubscriptionShared:
         """Return a subscription's record with a higher `generation`, for a seek or deletion.
 
         The generation orders these changes across clusters. It is at least the wall-clock time, so
         the later of two concurrent changes wins.
         """
         shared = self._state.shared[name]
-        generation = max(shared.generation + 1, self._replica.clock.wall_ms())
+        generation = max(shared.generation + 1, time_ms or self._replica.clock.wall_ms())
         return replace(shared, generation=generation, seek_scope=())
 
     # --- changes from peers
@@ -141,6 +179,9 @@ class SharedSubscriptions:
         Redelivery counts are applied later, by `complete`.
         """
         async with self._applying:
+            if group_named(update.name):
+                await self._apply_to_group(update)
+                return
             await self._follow_topic_deletion(update.name)
             oldest = 0 if update.name in self else await self._replica.first_ordinal()
             found = self._subscriptions.get(update.name)
@@ -161,14 +202,34 @@ class SharedSubscriptions:
                     SubscriptionShared(update.name, update.generation, oldest, adopted=True)
                 )
             self.share(subscription)
-            if update.name in self:
-                await self._follow_seek(subscription, update)
-            if update.name in self and not self._is_outdated(update):
-                self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
-                if update.is_past_values and self._state.shared[update.name].adopted:
-                    self._acknowledge_values(subscription)
+            await self._follow(subscription, update)
 
-    def _acknowledge_values(self, subscription: Subscription) -> None:
+    async def _apply_to_group(self, update: pb.SubscriptionUpdate) -> None:
+        name = update.name
+        if self._is_outdated(update):
+            self._acknowledge_beyond_seek(update)
+        elif update.deleted:  # a group that was used here since then commits again (K12)
+            deleted = SubscriptionShared(name, update.generation, deleted=True)
+            if self._state.shared.get(name) != deleted:
+                self._replica.record(deleted)
+                self._replica.on_group_change()
+        elif (found := self._replica.group(name)) is not None:
+            await self._follow(found, update)
+        else:
+            added = self._replica.add_group(name, 0)
+            self._replica.record(SubscriptionShared(name, update.generation, 0, adopted=True))
+            self.skip_unreadable(added)
+            await self._follow(added, update)
+
+    async def _follow(self, subscription: SharedCursor, update: pb.SubscriptionUpdate) -> None:
+        if update.name in self:
+            await self._follow_seek(subscription, update)
+        if update.name in self and not self._is_outdated(update):
+            self._acknowledge(subscription, [*self._skipped(update), *update.acknowledged])
+            if update.is_past_values and self._state.shared[update.name].adopted:
+                self._acknowledge_values(subscription)
+
+    def _acknowledge_values(self, subscription: SharedCursor) -> None:
         """Acknowledge the values from comparisons, which a peer cannot name by an origin id."""
         state, floor = self._state, subscription.cursor.floor
         runs = state.log.find(state.values_ledger, floor, state.log.end - floor)
@@ -219,7 +280,8 @@ class SharedSubscriptions:
         affects only the messages that the seeking cluster had at the time (G6). Acknowledgements of
         messages that arrived there later are still valid.
         """
-        shared, subscription = self._state.shared[update.name], self._subscriptions.get(update.name)
+        shared = self._state.shared[update.name]
+        subscription = self._replica.cursor_named(update.name)
         if subscription is None or not shared.seek_scope:
             return
         scope, spans = Watermarks(shared.seek_scope), []
@@ -255,7 +317,7 @@ class SharedSubscriptions:
         adopted = self._state.shared[deletion.name].adopted
         return not adopted and subscription.created_ms > deletion.generation
 
-    async def _follow_seek(self, subscription: Subscription, update: pb.SubscriptionUpdate) -> None:
+    async def _follow_seek(self, subscription: SharedCursor, update: pb.SubscriptionUpdate) -> None:
         shared = self._state.shared[update.name]
         if update.generation <= shared.generation:
             return
@@ -274,11 +336,15 @@ class SharedSubscriptions:
             ),
             default=highest,
         )
+        if isinstance(subscription, GroupCursor) and self._is_incomplete(update):
+            wanted = 0
         if wanted < highest:
-            wanted = max(wanted, await self._replica.first_ordinal())
+            first = await self._first_of(subscription)
             kept = [*self._consumed_beyond(subscription, scope)] if ends else []
-            await subscription.rewind(wanted)
+            await self._rewind(subscription, max(wanted, first))
             if self._state.shared.get(update.name) is shared:  # or a seek here came between
+                if wanted < first:  # the peer must still deliver what is deleted here
+                    self.dropping(update.name, first)
                 subscription.acknowledge_ordinals(kept)
         if self._state.shared.get(update.name) is shared:
             self._replica.record(
@@ -291,8 +357,28 @@ class SharedSubscriptions:
                 )
             )
 
+    def _is_incomplete(self, update: pb.SubscriptionUpdate) -> bool:
+        """Return whether a seek may include messages that one of the two origin maps lacks."""
+        forgotten = self._state.forgotten
+        return update.rewinds_all or any(
+            forgotten.passed(self._replica.ledger_of(span), span.number, 1)
+            for span in update.rewound
+        )
+
+    async def _first_of(self, subscription: SharedCursor) -> int:
+        if isinstance(subscription, GroupCursor):
+            return self._replica.readable_start
+        return await self._replica.first_ordinal()
+
+    async def _rewind(self, subscription: SharedCursor, ordinal: int) -> None:
+        if isinstance(subscription, Subscription):
+            await subscription.rewind(ordinal)
+        else:
+            subscription.reset(floor := min(ordinal, subscription.cursor.floor))
+            self.rewound(subscription.name, floor)
+
     def _consumed_beyond(
-        self, subscription: Subscription, scope: Watermarks
+        self, subscription: SharedCursor, scope: Watermarks
     ) -> Iterator[tuple[int, int, int]]:
         """Yield the consumed messages that lie beyond `scope`, as (first offset, end offset,
         bitmask).
@@ -331,7 +417,7 @@ class SharedSubscriptions:
                 bits = mask >> (run.number - span.number) & full_mask(run.length) if mask else -1
                 yield run, bits
 
-    def _acknowledge(self, subscription: Subscription, spans: Sequence[pb.Span]) -> None:
+    def _acknowledge(self, subscription: SharedCursor, spans: Sequence[pb.Span]) -> None:
         subscription.acknowledge_ordinals(
             (run.first, run.end, mask) for run, mask in self._find(spans)
         )
@@ -383,7 +469,7 @@ class SharedSubscriptions:
         """
         held = self._state.held
         for name in dict.fromkeys(name for name, _ in held):
-            if (subscription := self._subscriptions.get(name)) is not None:
+            if (subscription := self._replica.cursor_named(name)) is not None:
                 subscription.acknowledge_ordinals(
                     (run.first, run.end, held[name, run.ledger].take(run.number, run.length))
                     for run in self._state.log.between(first, end)
@@ -405,8 +491,10 @@ class SharedSubscriptions:
             if not held.chunks:
                 del state.held[name, ledger]
         deleted = sorted((one.generation, one.name) for one in state.shared.values() if one.deleted)
-        for _, name in deleted[:-REMEMBERED_DELETIONS]:
-            del state.shared[name]
+        for of_groups in (False, True):  # short-lived groups must not displace subscriptions
+            names = [name for _, name in deleted if bool(group_named(name)) == of_groups]
+            for name in names[:-REMEMBERED_DELETIONS]:
+                del state.shared[name]
 
     # --- delivery counts
 

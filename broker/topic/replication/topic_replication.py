@@ -48,6 +48,7 @@ class TopicReplication:
         self._replica = replica
         self._topic = replica.topic
         self._state = replica.state
+        replica.on_group_change = self._group_changed
         self.subscriptions = SharedSubscriptions(replica)
         self.receiver = Receiver(replica, self.subscriptions)
         self._replicators: dict[Route, Replicator] = {}
@@ -69,6 +70,12 @@ class TopicReplication:
         loaded.
         """
         return bool(self.routes or self.receiver.links)
+
+    @property
+    def shares_groups(self) -> bool:
+        """Whether the consumer groups that commit here are to be replicated."""
+        is_wanted = self._topic.policies.replicate_subscriptions and self._replicators
+        return bool(is_wanted) and self._replica.accepts_groups
 
     def traffic_counters(self) -> list[TrafficCounter]:
         """Return the counter of incoming replication traffic, then each peer's outgoing counter."""
@@ -230,7 +237,15 @@ class TopicReplication:
             self.acknowledged(subscription)
 
     def acknowledged(self, subscription: Subscription) -> None:
-        if self._replicators and not self._collecting and subscription.name in self.subscriptions:
+        if subscription.name in self.subscriptions:
+            self._send_acknowledgements_soon()
+
+    def _group_changed(self) -> None:
+        self._replica.site.on_group_change()
+        self._send_acknowledgements_soon()
+
+    def _send_acknowledgements_soon(self) -> None:
+        if self._replicators and not self._collecting:
             self._collecting = asyncio.get_running_loop().call_later(
                 self._replica.limits.acknowledgement_delay_s, self._send_acknowledgements
             )

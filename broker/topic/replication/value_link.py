@@ -75,7 +75,7 @@ def store_value(
             topic.fail(result)
             return
         for name, mask in acknowledged.items():
-            if mask and (subscription := replica.ledger.subscriptions.get(name)) is not None:
+            if mask and (subscription := replica.cursor_named(name)) is not None:
                 subscription.acknowledge_ordinals(
                     [(result.first_ordinal, result.end_ordinal, mask)]
                 )

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.replication.group_cursor import GroupCursor
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.layout_order import named_versions
 from broker.topic.replication.link import ReplicationLink
@@ -278,12 +279,15 @@ class ValueReceiver:
                 delivered |= wanted[0] << index
                 replacing |= wanted[1] << index
         masks = {}
-        for name, subscription in self._replica.ledger.subscriptions.items():
+        for one in self._replica.cursors():
+            name = one.name
             is_shared = name in self._replica.state.shared and self._replica.lists(self._sender)
             at_peer = copy.acknowledged.get(name, b"") if is_shared else b""
-            masks[name] = delivered | int.from_bytes(at_peer, "little")
-            if subscription.reads_compacted:  # its consumer still has the replaced value
-                masks[name] &= ~replacing
+            masks[name] = int.from_bytes(at_peer, "little")
+            if not isinstance(one, GroupCursor):  # retention does not wait for a group
+                masks[name] |= delivered
+            if isinstance(one, GroupCursor) or one.reads_compacted:
+                masks[name] &= ~replacing  # its consumer still has the replaced value
         is_whole = taken == full_mask(header.count)
         appends = []
         for index, batch in [(0, copy.batch)] if is_whole else cut(copy.batch, taken):

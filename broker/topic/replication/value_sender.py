@@ -166,10 +166,10 @@ class ValueSender:
                 number=number + index,
                 batch=readable,
             )
-            for name, subscription in replica.ledger.subscriptions.items():
-                if name in replica.state.shared:
-                    done = subscription.cursor.mask(entry.first_ordinal + index, header.count)
-                    copy.acknowledged[name] = done.to_bytes((header.count + 7) // 8, "little")
+            for one in replica.cursors():
+                if one.name in replica.state.shared:
+                    done = one.cursor.mask(entry.first_ordinal + index, header.count)
+                    copy.acknowledged[one.name] = done.to_bytes((header.count + 7) // 8, "little")
             copies.append(copy)
         return copies
 

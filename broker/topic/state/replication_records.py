@@ -161,6 +161,19 @@ class AcknowledgementsHeld:
 
 
 @dataclass(frozen=True, slots=True)
+class GroupAdvanced:
+    """A record that adds to a consumer group's cursor. It needs level `REPLICATED_GROUPS`.
+
+    `chunks` has the format of `Cursor.chunks`. A reset first clears the cursor.
+    """
+
+    name: str
+    floor: int
+    chunks: tuple[tuple[int, int], ...] = ()
+    is_reset: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class BacklogDropped:
     """A record that this cluster discarded a subscription's backlog before a message offset.
 
@@ -238,6 +251,7 @@ ReplicationRecord = (
     | OriginsForgotten
     | RunsLost
     | ValuesCompared
+    | GroupAdvanced
 )
 
 
@@ -255,6 +269,7 @@ class _Kind(IntEnum):
     CHECKED_PEER_CURSOR = 57
     SHARED_WITH_SCOPE = 58
     VALUES_COMPARED = 60
+    GROUP_ADVANCED = 61
 
 
 def _write(record: ReplicationRecord) -> Writer:
@@ -313,6 +328,10 @@ def _write(record: ReplicationRecord) -> Writer:
             out.text(record.name)
             _write_ledger(out, record.ledger)
             out.bitmaps(record.chunks)
+        case GroupAdvanced():
+            out = Writer(_Kind.GROUP_ADVANCED).values(record.name, record.floor)
+            out.bitmaps(record.chunks)
+            out.number(record.is_reset)
         case BacklogDropped():
             out = Writer(_Kind.BACKLOG_DROPPED)
             out.text(record.name)
@@ -425,6 +444,12 @@ _READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
     _Kind.RUNS_LOST: lambda data: RunsLost(bool(data.number()), data.bitmap(), data.bitmap()),
     _Kind.VALUES_COMPARED: lambda data: ValuesCompared(
         data.text(), data.number(), data.number(), data.number()
+    ),
+    _Kind.GROUP_ADVANCED: lambda data: GroupAdvanced(
+        data.text(),
+        data.number(),
+        tuple((data.number(), data.bitmap()) for _ in range(data.number())),
+        bool(data.number()),
     ),
     _Kind.SUBSCRIPTION_SHARED: _read_shared,
     _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),

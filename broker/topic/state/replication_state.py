@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from broker.topic.state.cursor import OrdinalBitmap, full_mask
+from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.topic.state.origin_map import (
     HERE,
     OriginLedger,
@@ -25,6 +25,7 @@ from broker.topic.state.origin_map import (
 from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
+    GroupAdvanced,
     LedgerOffset,
     OriginsForgotten,
     PeerCursor,
@@ -120,6 +121,8 @@ class ReplicationState:
         self.complete_until_ms: dict[str, int] = {}
         self.cursors: dict[str, PeerCursor] = {}
         self.shared: dict[str, SubscriptionShared] = {}
+        self.groups: dict[str, Cursor] = {}
+        """The cursors of the replicated consumer groups, by their names in `shared`."""
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self.compared: dict[str, ValuesCompared] = {}
@@ -216,6 +219,9 @@ class ReplicationState:
         for entry in self._replayed:
             self._add(*entry)
         self._replayed.clear()
+        for name in [*self.groups]:  # a cursor is written before the record that shares it
+            if name not in self.shared or self.shared[name].deleted:
+                del self.groups[name]
 
     def _add(self, ledger_id: int, prefix: Prefix, count: int, fired: Sequence[int]) -> None:
         first = prefix.first_ordinal
@@ -282,6 +288,13 @@ class ReplicationState:
                 self.shared[name] = record
                 if record.deleted:
                     self.dropped_below.pop(name, None)
+                    self.groups.pop(name, None)
+            case GroupAdvanced():
+                cursor = self.groups.setdefault(record.name, Cursor())
+                if record.is_reset:
+                    cursor.reset(record.floor)
+                cursor.advance(record.floor)
+                cursor.add_chunks(record.chunks)
             case BacklogDropped():
                 self.dropped_below[record.name] = record.below
             case LedgerOffset():
@@ -318,6 +331,8 @@ class ReplicationState:
         if self.verifies:
             records += [OriginsForgotten(tuple(self.forgotten)), *self.offsets]
         records += [BacklogDropped(*one) for one in self.dropped_below.items()]
+        for name, cursor in self.groups.items():
+            records += advance_records(name, cursor.floor, cursor.chunks())
         for (name, ledger), bits in self.held.items():
             records += held_records(name, ledger, bits)
         return records
@@ -343,6 +358,14 @@ def fired_keys(prefix: Prefix, batch: Buffer) -> list[int]:
     view = EntryView(batch, verify=False)
     places = (view.origin(index).scheduled for index in range(view.count))
     return [key_of(place) for place in places if place is not None]
+
+
+def advance_records(
+    name: str, floor: int, chunks: Sequence[tuple[int, int]]
+) -> Iterator[GroupAdvanced]:
+    """Split a change of a group's cursor into one or more records of a bounded size."""
+    for at in range(0, max(len(chunks), 1), CHUNKS_PER_RECORD):
+        yield GroupAdvanced(name, floor, tuple(chunks[at : at + CHUNKS_PER_RECORD]))
 
 
 def held_records(

@@ -5889,6 +5889,9 @@ class MirroredOffset(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     TIME_MS_FIELD_NUMBER: _builtins.int
     FIRST_NEW_LEDGER_ID_FIELD_NUMBER: _builtins.int
+    RESET_MS_FIELD_NUMBER: _builtins.int
+    IS_TRANSLATED_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The full name of a partition or plain topic."""
     topic_created_ms: _builtins.int
@@ -5899,6 +5902,14 @@ class MirroredOffset(_message.Message):
     """An offset does not replace a later one."""
     first_new_ledger_id: _builtins.int
     """If the metadata was restored after the commit: the first ledger id since that restore."""
+    reset_ms: _builtins.int
+    """When the offset was last moved back or deleted."""
+    is_translated: _builtins.bool
+    """The offset comes from another cluster, and not from a client."""
+    replaces: _builtins.int
+    """Set if the partition proposes a translated offset to the group's coordinator: the committed
+    offset that the partition knows, or -1. `time_ms` is then the time of that commit.
+    """
     def __init__(
         self,
         *,
@@ -5908,12 +5919,17 @@ class MirroredOffset(_message.Message):
         offset: _builtins.int = ...,
         time_ms: _builtins.int = ...,
         first_new_ledger_id: _builtins.int = ...,
+        reset_ms: _builtins.int = ...,
+        is_translated: _builtins.bool = ...,
+        replaces: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "replaces", b"replaces"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "offset", b"offset", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "replaces", b"replaces", "reset_ms", b"reset_ms", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
+    _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replaces) -> _WhichOneofReturnType__replaces | None: ...
 
 Global___MirroredOffset: _TypeAlias = MirroredOffset  # noqa: Y015
 

@@ -2737,13 +2737,17 @@ class SubscriptionUpdate(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     SEEK_SCOPE_FIELD_NUMBER: _builtins.int
     IS_PAST_VALUES_FIELD_NUMBER: _builtins.int
+    REWINDS_ALL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    """For a consumer group, the character 0x1E and the group's name."""
     type: Global___SubscriptionType.ValueType
     generation: _builtins.int
     """Grows with each seek and deletion. The higher generation wins."""
     deleted: _builtins.bool
     is_past_values: _builtins.bool
     """The subscription has acknowledged all compacted messages."""
+    rewinds_all: _builtins.bool
+    """`rewound` is incomplete, so a new generation starts at the first message."""
     @_builtins.property
     def rewound(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
         """Messages to deliver again, if the generation is new."""
@@ -2775,10 +2779,11 @@ class SubscriptionUpdate(_message.Message):
         failed: _abc.Iterable[Global___Failed] | None = ...,
         seek_scope: _abc.Iterable[Global___Span] | None = ...,
         is_past_values: _builtins.bool = ...,
+        rewinds_all: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "is_past_values", b"is_past_values", "name", b"name", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "is_past_values", b"is_past_values", "name", b"name", "rewinds_all", b"rewinds_all", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2908,6 +2913,7 @@ class ReplicateReply(_message.Message):
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     COMPARES_VALUES_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
+    ACCEPTS_GROUPS_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
@@ -2918,6 +2924,8 @@ class ReplicateReply(_message.Message):
     """Set in the first reply; see OpenConsumer.entry_formats."""
     compares_values: _builtins.bool
     """Set in the first reply if OpenReplication.values may be used."""
+    accepts_groups: _builtins.bool
+    """Set in the first reply if updates may name consumer groups."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -2939,10 +2947,11 @@ class ReplicateReply(_message.Message):
         entry_formats: _builtins.int = ...,
         compares_values: _builtins.bool = ...,
         values: Global___ValuesReply | None = ...,
+        accepts_groups: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

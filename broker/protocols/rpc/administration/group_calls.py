@@ -28,6 +28,9 @@ class GroupCalls:
                 one.group,
                 max(one.offset, -1),
                 max(one.time_ms, 0),
+                max(one.reset_ms, 0),
+                one.is_translated,
+                one.replaces if one.HasField("replaces") else None,
             )
             for one in request.offsets
         ]

@@ -37,20 +37,24 @@ class Cluster:
     node: BrokerNode
     client: Client
 
+    @property
+    def url(self) -> str:
+        return f"magnetar://{self.node.address}"
+
     async def topic(self) -> Topic:
         assert self.node.broker is not None
         return await self.node.broker.existing_topic(TOPIC)
 
     async def connect(self, other: Cluster) -> None:
-        await self.client.admin.clusters.create(other.name, f"magnetar://{other.node.address}")
+        await self.client.admin.clusters.create(other.name, other.url)
 
     async def cut_off(self, other: Cluster) -> None:
         """Stop sending to the other, by giving it a wrong address: this cluster's own."""
-        await self.client.admin.clusters.update(other.name, f"magnetar://{self.node.address}")
+        await self.client.admin.clusters.update(other.name, self.url)
         await self.until_link(lambda link: f"is {self.name}, not {other.name}" in link.waiting)
 
     async def reconnect(self, other: Cluster) -> None:
-        await self.client.admin.clusters.update(other.name, f"magnetar://{other.node.address}")
+        await self.client.admin.clusters.update(other.name, other.url)
 
     async def set(self, **policies: PolicyValue) -> None:
         await self.client.admin.policies.set(policies, namespace="public/default")
@@ -106,13 +110,16 @@ class Cluster:
 
 
 @asynccontextmanager
-async def clusters(*names: str, **policies: PolicyValue) -> AsyncIterator[list[Cluster]]:
+async def clusters(
+    *names: str, settings: dict | None = None, **policies: PolicyValue
+) -> AsyncIterator[list[Cluster]]:
     """Run clusters that all replicate `public/default`, unless the policies say otherwise."""
+    settings = {"limits": LIMITS, **(settings or {})}
     async with AsyncExitStack() as stack:
         made = []
         for name in names:
             ground = await stack.enter_async_context(machine(name))
-            node = await stack.enter_async_context(ground.broker("b1", limits=LIMITS))
+            node = await stack.enter_async_context(ground.broker("b1", **settings))
             client = await stack.enter_async_context(Client(f"magnetar://{node.address}"))
             await client.admin.clusters.rename(name)
             made.append(Cluster(name, ground, node, client))

@@ -60,6 +60,27 @@ async def test_a_late_seek_does_not_turn_a_dropped_backlog_into_acknowledgements
         assert await east.backlog() == ["a", "x"]
 
 
+async def test_a_seek_stays_although_the_peer_has_deleted_its_messages():
+    async with clusters("east", "west", retention_minutes=-1) as (east, west):
+        await (await subscribe(east)).close()
+        await east.publish("a")
+        await consume(east, 1)
+        await east.drained()
+        topic = await west.topic()
+        await topic.log.managed.roll()
+        await east.publish("b")
+        await consume(east, 1)
+        await east.drained()
+        await topic.write_checkpoint()
+        await topic.retention._trim(topic.log.managed.record.ledgers[0])
+
+        await east.client.admin.subscriptions.seek(TOPIC, "s", InitialPosition.Earliest)
+        await east.drained()
+        await west.drained()
+
+        assert (await east.backlog(), await west.backlog()) == (["a", "b"], ["b"])
+
+
 async def test_a_time_selects_the_same_messages_in_a_cluster_that_got_them_later():
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
         await east.publish("first")

@@ -14,6 +14,7 @@ from broker.features.groups.api import (
     ClassicProtocols,
     Commit,
     MemberInfo,
+    Source,
     SubscribedTopic,
     Wanted,
 )
@@ -31,6 +32,7 @@ from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
+    GroupAdvanced,
     LedgerOffset,
     OriginsForgotten,
     PeerCheck,
@@ -227,6 +229,11 @@ RECORDS: dict[str, StateRecord] = {
     "group_deleted": groups.GroupDeleted("g"),
     "offsets_committed": groups.OffsetsCommitted(
         "g", (Commit("t-partition-1", 5, 1 << 40, "é", 7, 9),)
+    ),
+    "group_advanced": GroupAdvanced("\x1eg", 1 << 40, ((1 << 30, 0b101),), True),
+    "positioned_with_source": groups.GroupPositioned("g", 300, 7, 5, True),
+    "committed_with_source": groups.OffsetsCommitted(
+        "g", (Commit("t", 5, 300, "é", 7, 9, 6, Source.CLIENT_AFTER_PEER), Commit("u", 5, -1))
     ),
     "offsets_mirrored": groups.OffsetsMirrored(8),
     "member_stored": groups.MemberStored(
