@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants chaos bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -77,6 +77,9 @@ sim-mutants: bytecode ## Check that the simulator finds each known defect
 STEPS ?= 40
 lifecycle: bytecode ## Compare clusters with the lifecycle model over SEEDS seeds (make lifecycle SEEDS=200 STEPS=40 SEED=1)
 	@$(python) -m tests.lifecycle --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --steps $(STEPS) --jobs 3
+
+differential: bytecode ## Compare Magnetar with Apache Kafka on random steps (make differential MINUTES=20)
+	@$(python) -m tests.differential kafka $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 lifecycle-mutants: bytecode ## Check that the lifecycle test finds each known fault, from random seeds
 	@$(python) -m tests.lifecycle.mutants --jobs 3

@@ -6,6 +6,7 @@ Modules, in reading order:
 
 - `policies`: the table of policies, with their defaults and limits
 - `kafka_replicas`: what Kafka's replication factor and `min.insync.replicas` mean for the quorums
+- `timestamps`: how far a producer's timestamp can extend the retention
 - `resolver`: combines cluster, namespace and topic policies into a topic's effective policies
 - `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies

@@ -1,4 +1,4 @@
-"""The policies that follow from Kafka's `cleanup.policy` and its two compaction lags.
+"""The policies that follow from Kafka's `cleanup.policy` and its configs of compaction.
 
 Release 0.3.0 stored these configs without setting the policies. They are not added to its topics
 at the upgrade, because they would delete messages.
@@ -7,6 +7,7 @@ at the upgrade, because they would delete messages.
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from typing import Final
 
@@ -14,6 +15,8 @@ from tenants.policies import MAX_LAG_MS, PolicyValue, TopicPolicies
 
 CLEANUP_POLICY: Final = "cleanup.policy"
 DELETES_COMPACTED: Final = "retention_deletes_compacted"
+DIRTY_PERCENT: Final = "compaction_dirty_percent"
+DIRTY_RATIO: Final = "min.cleanable.dirty.ratio"
 LAG_POLICIES: Final = {
     "max.compaction.lag.ms": "compaction_max_lag_ms",
     "min.compaction.lag.ms": "compaction_min_lag_ms",
@@ -30,6 +33,19 @@ def stored_configs(stored: str) -> dict[str, str]:
     return {name: text for name, text in items if isinstance(text, str)}
 
 
+def stored_number(configs: Mapping[str, str], name: str, default: int) -> int:
+    """Return a config that is not negative, or the default if it is missing or invalid."""
+    text = configs.get(name, "")
+    return int(text) if text.isascii() and text.isdigit() and len(text) < 20 else default
+
+
+def _dirty_percent(text: str) -> int:
+    try:
+        return min(max(math.ceil(round(100 * float(text), 6)), 1), 100)
+    except (ValueError, OverflowError):
+        return 50
+
+
 def cleanup_policies(configs: Mapping[str, str]) -> dict[str, PolicyValue]:
     """Return the policies that these configs turn on."""
     cleanup, found = configs.get(CLEANUP_POLICY, ""), dict[str, PolicyValue]()
@@ -37,12 +53,13 @@ def cleanup_policies(configs: Mapping[str, str]) -> dict[str, PolicyValue]:
         found[DELETES_COMPACTED] = True
     if "compact" in cleanup:
         for config, policy in LAG_POLICIES.items():
-            text = configs.get(config, "")
-            lag_ms = int(text) if text.isascii() and text.isdigit() and len(text) < 20 else 0
+            lag_ms = stored_number(configs, config, 0)
             if policy == "compaction_min_lag_ms":
                 lag_ms = min(lag_ms, MAX_LAG_MS)
             if 0 < lag_ms <= MAX_LAG_MS:  # Kafka writes "never" as the largest number
                 found[policy] = lag_ms
+        if not configs.keys().isdisjoint((DIRTY_RATIO, "segment.bytes", "segment.ms")):
+            found[DIRTY_PERCENT] = _dirty_percent(configs.get(DIRTY_RATIO, ""))
     return found
 
 
@@ -52,4 +69,5 @@ def missing_policies(policies: TopicPolicies) -> dict[str, PolicyValue]:
         name: value
         for name, value in cleanup_policies(stored_configs(policies.kafka_configs)).items()
         if name not in policies.set_for_topic and getattr(policies, name) != value
+        if name != DIRTY_PERCENT  # it only makes compaction earlier
     }

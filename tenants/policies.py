@@ -310,6 +310,13 @@ class TopicPolicies:
         minimum=0,
         maximum=INT64_MAX,
     )
+    compaction_dirty_percent: int = _setting(
+        0,
+        "A topic is compacted when this percentage of its bytes is uncompacted, and these have"
+        " reached `max_ledger_bytes` or `max_ledger_age_ms`; 0 means no such rule.",
+        minimum=0,
+        maximum=100,
+    )
     compaction_max_lag_ms: int = _setting(
         0,
         "A topic is compacted when its oldest uncompacted message is this many milliseconds old,"
@@ -601,7 +608,11 @@ class TopicPolicies:
     @property
     def compacts(self) -> bool:
         """Whether a topic is compacted without a request."""
-        return bool(self.compaction_threshold_bytes or self.compaction_max_lag_ms)
+        return bool(
+            self.compaction_threshold_bytes
+            or self.compaction_max_lag_ms
+            or self.compaction_dirty_percent
+        )
 
     @property
     def expires_compacted(self) -> bool:

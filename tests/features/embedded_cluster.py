@@ -12,7 +12,7 @@ from bookie.node import BookieNode
 from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import AccessSettings, BrokerLimits, BrokerSettings
+from broker.settings import AccessSettings, BrokerLimits, BrokerSettings, GroupLimits
 from demo.owner import owner_address
 from demo.ports import LOOPBACK, free_port
 from magnetar.ids import BookieId, BrokerId
@@ -49,6 +49,7 @@ class Options:
         default_factory=lambda: BookieSettings(BookieId("any"), gc_interval_s=1.0, absent_for_s=1.0)
     )
     access: AccessSettings = field(default_factory=AccessSettings)
+    groups: GroupLimits = field(default_factory=GroupLimits)
     kafka_port: int | None = None
     mqtt_port: int | None = None
     rocketmq_port: int | None = None
@@ -187,6 +188,7 @@ class EmbeddedCluster:
                 listen=Address(LOOPBACK, self._ports[name]),
                 limits=self._options.limits,
                 access=self._options.access,
+                groups=self._options.groups,
                 kafka_port=self._options.kafka_port,
                 mqtt_port=self._options.mqtt_port,
                 rocketmq_port=self._options.rocketmq_port,

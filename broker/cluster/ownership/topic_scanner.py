@@ -18,7 +18,7 @@ from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
 from broker.topic.compaction.ages import expiry_ms
-from broker.topic.compaction.compactor import threshold_bytes
+from broker.topic.compaction.compactor import dirty_bytes, threshold_bytes
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -30,6 +30,7 @@ from metadata.topics import NO_LEDGER_ID, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
+from tenants.timestamps import max_ahead_ms
 
 REVISIT_MS = 24 * 3_600_000
 """How long to wait before loading a topic for maintenance again, if the last load freed no
@@ -213,6 +214,8 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
     since_ms = oldest.last_append_ms or oldest.closed_ms
     if policies.retention_ms != math.inf:
         dues_ms.append(since_ms + int(policies.retention_ms))
+        if policies.kafka_configs:
+            dues_ms.append(dues_ms[-1] + max_ahead_ms(policies))
     if policies.retention_bytes != UNLIMITED and (
         sum(one.size_bytes for one in record.ledgers[1:]) >= policies.retention_bytes
     ):
@@ -237,6 +240,9 @@ def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: in
     if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
         yield uncompacted[-1].closed_ms
         yield uncompacted[-1].closed_ms + policies.compaction_min_lag_ms
+    if dirty_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+        for wait_ms in (policies.max_ledger_age_ms, policies.compaction_min_lag_ms):
+            yield uncompacted[-1].closed_ms + wait_ms
     if policies.compaction_max_lag_ms:
         lag_ms = max(policies.compaction_max_lag_ms, policies.compaction_min_lag_ms)
         if uncompacted:

@@ -6,6 +6,8 @@ The codec, without I/O:
 - `messages`: the requests and responses.
 - `apis`: the supported APIs and versions, and the frames of their requests and responses.
 - `single_batch`: a faster codec for Produce with one partition.
+- `config_values`: the types and defaults of the configs, and the parsing of their values.
+- `recompression`: gives a batch the compression of its topic.
 - `inbound`: checks a producer's batch, and turns it into the batch of an entry.
 - `delays`: separates the records that have a delay header from the others.
 - `outbound`: turns a fetched entry into a batch for a consumer.

@@ -10,7 +10,7 @@ from hashlib import blake2b
 from typing import Any, Final, TypeVar
 
 from broker.access.audit import audited
-from broker.access.rules import LOOKUP, Resource
+from broker.access.rules import LOOKUP, PRODUCE, Resource
 from broker.api.connection import Connection, TenantUse
 from broker.api.internal_topics import stores_state
 from broker.api.requests import SYSTEM, Principal, TopicDescription
@@ -122,9 +122,21 @@ class Client:
                     refused.add(local)
         return refused
 
-    async def existing(self, names: Iterable[str]) -> dict[str, TopicDescription]:
+    async def may_write_as(self, transactional_id: str) -> bool:
+        """Return whether the client may use a transactional id."""
+        resource = self.namespace.with_transactional_id(transactional_id)
+        return await self.broker.access.allows(self.principal, PRODUCE, resource)
+
+    async def existing(
+        self, names: Iterable[str], *, are_authorized: bool = False
+    ) -> dict[str, TopicDescription]:
         """Describe those of the topics that exist. Raises if that is unknown for one of them."""
-        found = await concurrently([*names], self.describe, DESCRIBE_TIMEOUT_S)
+        principal = SYSTEM if are_authorized else self.principal
+
+        async def describe(local: str) -> TopicDescription:
+            return await self.requests.describe(principal, self.name_of(local))
+
+        found = await concurrently([*names], describe, DESCRIBE_TIMEOUT_S)
         for one in found.values():
             if isinstance(one, Exception) and not isinstance(one, TopicNotFound | InvalidTopicName):
                 raise one

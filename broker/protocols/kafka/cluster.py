@@ -82,8 +82,9 @@ class Cluster:
             if ids := dict.fromkeys(one.topic_id for one in wanted if not one.name):
                 known = {client.topic_id(one): one for one in await client.describe_all()}
                 found += [known[one] for one in ids if one in known]
+                name = None if client.header.version >= 12 else ""
                 results += [
-                    TopicMetadata(Code.UNKNOWN_TOPIC_ID, "", x) for x in ids if x not in known
+                    TopicMetadata(Code.UNKNOWN_TOPIC_ID, name, x) for x in ids if x not in known
                 ]
         results += await self._described({one: one.indexes for one in found})
         nodes, controller = self._nodes()

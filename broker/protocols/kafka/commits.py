@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.api.transactions import ProducerEpoch
 from broker.features.groups.api import (
@@ -25,6 +27,8 @@ from broker.protocols.kafka.messages.transactions import PartitionsResponse, Txn
 from tenants.acl_index import DELETE, DESCRIBE, READ
 
 CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
+_OF_PARTITION: Final = (Code.TOPIC_AUTHORIZATION_FAILED, Code.UNKNOWN_TOPIC_OR_PARTITION)
+"""The errors that precede those of the group."""
 
 
 class Commits:
@@ -52,6 +56,8 @@ class Commits:
         )
         client = self._client
         try:
+            if not await client.may_write_as(request.transactional_id):
+                raise Refusal(Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "the id is not permitted")
             participant = await client.broker.transactions.group_participant(
                 client.principal, client.namespace, request.group
             )
@@ -88,6 +94,7 @@ class Commits:
                     one.name, [wire.PartitionOffset(x, error=code) for x in one.indexes]
                 )
                 for one in wanted or ()
+                if self._client.header.version < 2
             ]
             return wire.GroupOffsets(group, failed, code)
         results = []
@@ -110,7 +117,8 @@ class Commits:
     ) -> tuple[dict[str, TopicDescription], set[str]]:
         """Return the permitted topics that exist, and the names of those that are refused."""
         refused = await self._client.refused(names, acl_operation)
-        return await self._client.existing(one for one in names if one not in refused), refused
+        permitted = (one for one in names if one not in refused)
+        return await self._client.existing(permitted, are_authorized=True), refused
 
     async def _commits(
         self, request: CommitRequest, results: Sequence[wire.TopicResult]
@@ -198,7 +206,8 @@ def _results(request: CommitRequest) -> list[wire.TopicResult]:
 def _fail(results: Sequence[wire.TopicResult], code: Code) -> None:
     for result in (one for topic in results for one in topic.partitions):
         is_full = code is Code.GROUP_MAX_SIZE_REACHED
-        result.error = Code.INVALID_COMMIT_OFFSET_SIZE if is_full else code
+        if result.error not in _OF_PARTITION:
+            result.error = Code.INVALID_COMMIT_OFFSET_SIZE if is_full else code
 
 
 def _without_repeats(wanted: Sequence[wire.WantedOffsets]) -> list[wire.WantedOffsets]:

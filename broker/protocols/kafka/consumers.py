@@ -18,7 +18,7 @@ from broker.features.groups.api import (
 )
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, Code, described
-from broker.protocols.kafka.groups import find_topics
+from broker.protocols.kafka.groups import find_topics, group_operations
 from broker.protocols.kafka.messages import consumers as wire
 from magnetar.errors import InvalidArgument
 from tenants.acl_index import DESCRIBE
@@ -127,7 +127,9 @@ class Consumers:
                     )
                 topics = (x.name for one, _ in found.members for x in one.topics.values())
                 await self._check_topics(topics)
-                results.append(_described(found))
+                results.append(result := _described(found))
+                if request.with_operations:
+                    result.operations = await group_operations(self._client, group)
             except FAILURES as error:
                 results.append(wire.DescribedConsumerGroup(*described(error, GROUPS), group))
         return wire.ConsumerGroupDescribeResponse(groups=results)
@@ -161,7 +163,7 @@ def _described(group: AssignedDescription) -> wire.DescribedConsumerGroup:
             one.client_id,
             one.host,
             one.wanted.topics,
-            one.wanted.pattern or None,
+            one.wanted.pattern,
             _named(one.assigned, names),
             _named(target, names),
         )

@@ -161,9 +161,10 @@ class Fetch:
             read.parts.append(marker := marker_at(end - 1, 0))
             read.offset = end
             self._size_bytes += len(marker)
+        has_append_times = configs.produce_rules(read.fetcher.policies).has_append_times
         for fetched in entries:
             try:
-                parts = batch_of(fetched)
+                parts = batch_of(fetched, has_append_times)
             except InvalidFrame:
                 if last is None:
                     raise
@@ -243,7 +244,7 @@ class Fetches:
 
     async def _load(self, key: Key, operation: str = CONSUME, acl_operation: str = "") -> Fetcher:
         client = self._client
-        name = (await client.describe(key[0])).partition(key[1])
+        name = (await client.describe_authorized(client.name_of(key[0]))).partition(key[1])
         return await client.requests.fetcher(client.principal, operation, name, acl_operation)
 
     async def fetch(self, request: FetchRequest) -> FetchResponse:
@@ -346,7 +347,7 @@ async def _listed(
     if time_ms == MAX_TIMESTAMP:
         found = await fetcher.find_max_time()
     else:  # no record is in tiered storage, or waits for it
-        found = await fetcher.find_time(time_ms, committed) if time_ms >= 0 else None
+        found = await fetcher.find_time(time_ms) if time_ms >= 0 else None
     if found is None or found[0] >= fetcher.readable_end(committed):
         return ListedPartition(index)
     return ListedPartition(index, offset=found[0], timestamp_ms=found[1])

@@ -19,8 +19,9 @@ from broker.features.groups.api import (
     Topics,
 )
 from broker.protocols.kafka.client import Client
-from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, code_of
+from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, Code, code_of
 from broker.protocols.kafka.messages import groups as wire
+from broker.protocols.kafka.rights import authorized_operations
 from broker.protocols.kafka.share_groups import ShareGroups
 from magnetar.errors import InvalidTopicName, TopicNotFound
 from tenants.acl_index import DELETE, DESCRIBE
@@ -38,6 +39,11 @@ async def find_topics(client: Client, names: Collection[str]) -> Topics:
             topic = await client.describe_authorized(client.name_of(name))
             found[client.topic_id(topic)] = SubscribedTopic(name, len(topic.indexes))
     return found
+
+
+async def group_operations(client: Client, group: str) -> int:
+    """Return the bit set of what the client may do with a group."""
+    return await authorized_operations(client, client.namespace.with_group(group))
 
 
 class Groups:
@@ -101,6 +107,9 @@ class Groups:
             synced = await coordinator.sync(request.group, caller, assignments)
         except FAILURES as error:
             return wire.SyncGroupResponse(error=code_of(error, GROUPS))
+        named = zip((request.protocol_type, request.protocol), synced, strict=False)
+        if any(given not in (None, own) for given, own in named):
+            return wire.SyncGroupResponse(error=Code.INCONSISTENT_GROUP_PROTOCOL)
         return wire.SyncGroupResponse(0, 0, *synced)
 
     async def heartbeat(self, request: wire.HeartbeatRequest) -> wire.HeartbeatResponse:
@@ -130,9 +139,11 @@ class Groups:
 
     async def describe(self, request: wire.DescribeGroupsRequest) -> wire.DescribeGroupsResponse:
         """Describe classic groups. Any other group has the state `Dead`."""
-        return wire.DescribeGroupsResponse(
-            groups=[await self._describe(one) for one in dict.fromkeys(request.groups)]
-        )
+        results = [await self._describe(one) for one in dict.fromkeys(request.groups)]
+        for one in results:
+            if request.with_operations and not one.error:
+                one.operations = await group_operations(self._client, one.group)
+        return wire.DescribeGroupsResponse(groups=results)
 
     async def _describe(self, group: str) -> wire.DescribedGroup:
         try:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
 from broker.api.refusal import Refusal
 from broker.api.requests import ChecksumMismatch
+from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.errors import Code
 from magnetar.entry import WireProtocol, encode_foreign, kafka
-from magnetar.errors import InvalidFrame
+from magnetar.errors import InvalidFrame, MessageTooLarge
+
+NO_TIMESTAMP: Final = -1
 
 
 class Inbound(NamedTuple):
@@ -53,21 +56,57 @@ def check_header(batch: bytes | memoryview) -> kafka.BatchHeader:
 
 
 def check_records(
-    batch: memoryview, header: kafka.BatchHeader, *, needs_keys: bool, append_time_ms: int | None
+    batch: memoryview, header: kafka.BatchHeader, rules: ProduceRules, now_ms: int
 ) -> Inbound:
     """Read every record, because a false count would give consumers wrong offsets.
 
-    `append_time_ms` replaces the producer's timestamps. Raises ChecksumMismatch or InvalidFrame.
+    Raises ChecksumMismatch, InvalidFrame, MessageTooLarge or Refusal.
     """
+    check_size(len(batch), rules)
     if crc32c(batch[kafka.CHECKED_FROM :]) != header.checksum:
         raise ChecksumMismatch("a batch was damaged in transit; send it again")
     content = kafka.decompressed(batch, header)
     latest_ms, has_keys = kafka.summary_of(content, header)
-    if needs_keys and not has_keys:
+    if (limit := rules.max_decompressed_bytes) is not None and len(content) > limit:
+        _check_decompressed(content, header, limit)
+    has_time_limit = rules.max_before_ms is not None or rules.max_after_ms is not None
+    if has_time_limit and not rules.has_append_times:
+        for time_ms, key, *_ in kafka.records_of(content, header):
+            if key is not None or not rules.needs_keys:
+                _check_time(time_ms, rules, now_ms)
+    if rules.needs_keys and not has_keys:
         raise InvalidFrame("a record has no key; a compacted topic needs one in every record")
-    if append_time_ms is not None:
+    if rules.has_append_times:
         attributes = header.attributes | kafka.LOG_APPEND_TIME
-        stamped = header._replace(attributes=attributes, max_timestamp_ms=append_time_ms)
+        stamped = header._replace(attributes=attributes, max_timestamp_ms=now_ms)
         replaced = kafka.encode(stamped, batch[kafka.HEADER.size :])
-        return Inbound(replaced, header.records, append_time_ms, content)
+        return Inbound(replaced, header.records, now_ms, content)
     return Inbound(batch, header.records, min(max(0, latest_ms), kafka.MAX_TIMESTAMP_MS), content)
+
+
+def check_size(size_bytes: int, rules: ProduceRules) -> None:
+    """Raise MessageTooLarge for a batch above the topic's `max.message.bytes`."""
+    if size_bytes > rules.max_bytes:
+        raise MessageTooLarge(
+            f"the batch is too large: it has {size_bytes:,} bytes; this topic accepts"
+            f" {rules.max_bytes:,} (config max.message.bytes, or policy max_message_size_bytes)"
+        )
+
+
+def _check_decompressed(content: bytes, header: kafka.BatchHeader, limit: int) -> None:
+    if header.attributes & kafka.COMPRESSION and (size := kafka.max_record_bytes(content)) > limit:
+        raise InvalidFrame(
+            f"a record has {size:,} bytes before compression; this topic accepts {limit:,} (config"
+            " max.decompressed.message.bytes)"
+        )
+
+
+def _check_time(time_ms: int, rules: ProduceRules, now_ms: int) -> None:
+    is_early = time_ms < now_ms
+    side, limit_ms = ("before", rules.max_before_ms) if is_early else ("after", rules.max_after_ms)
+    if time_ms != NO_TIMESTAMP and limit_ms is not None and abs(time_ms - now_ms) > limit_ms:
+        raise Refusal(
+            Code.INVALID_TIMESTAMP,
+            f"the timestamp {time_ms} is {abs(time_ms - now_ms):,} ms {side} the broker's time;"
+            f" this topic accepts {limit_ms:,} (config message.timestamp.{side}.max.ms)",
+        )

@@ -22,7 +22,7 @@ _NULL: Final = (NULL_PROPERTY.encode(), b"true")
 _SMALL: Final = [varint(number << 1) for number in range(1 << 13)]
 
 
-def batch_of(fetched: Fetched) -> Sequence[bytes | memoryview]:
+def batch_of(fetched: Fetched, has_append_times: bool = False) -> Sequence[bytes | memoryview]:
     """Return the parts of an entry's batch. Raises InvalidFrame if the entry cannot be decoded.
 
     The batch ends at the entry's last offset, so a consumer passes those that compaction or an
@@ -42,8 +42,10 @@ def batch_of(fetched: Fetched) -> Sequence[bytes | memoryview]:
         _record(view, index, time_ms - base_ms)
         for index, time_ms in zip(indexes, times_ms, strict=True)
     ]
+    is_appended = has_append_times and min(times_ms) == max(times_ms)
     header = kafka.BatchHeader(
         base_offset=offsets.start,
+        attributes=kafka.LOG_APPEND_TIME * is_appended,
         last_offset_delta=len(offsets) - 1,
         base_timestamp_ms=base_ms,
         max_timestamp_ms=max(times_ms),

@@ -14,12 +14,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from broker.access.rules import PRODUCE, Resource
 from broker.api.refusal import Refusal
 from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
-from broker.protocols.kafka.configs import max_batch_bytes, produce_rules
+from broker.protocols.kafka.configs import produce_rules
 from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.large_requests import SkippedBatch
@@ -29,6 +30,7 @@ from broker.protocols.kafka.messages.records import (
     ProduceRequest,
     ProduceResponse,
 )
+from broker.protocols.kafka.recompression import recompressed
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.strict_ids import WRAP, OutOfOrder, last_pushed, strict_range
 from magnetar.entry import with_transaction
@@ -37,7 +39,6 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     MagnetarError,
-    MessageTooLarge,
     NotOwner,
     NotSupported,
     TransactionAborted,
@@ -112,6 +113,8 @@ class Producers:
         """Submit the batches. Without acks, there is no response, and a failure is raised."""
         pending = Pending(response := ProduceResponse())
         batches = self._batches(request, pending)
+        if request.transactional_id is not None:
+            batches = await self._permitted(request.transactional_id, batches)
         missing = [one.key for one in batches if one.key not in self.open]
         opened = await concurrently(missing, self._open) if missing else {}
         throttle_s = self._debt_s(batches)
@@ -163,6 +166,18 @@ class Producers:
         pending.response.topics = topics
         return batches
 
+    async def _permitted(self, transactional_id: str, batches: list[Batch]) -> list[Batch]:
+        """Return the batches, or fail them all if the client may not use the transactional id."""
+        if not await self.client.may_write_as(transactional_id):
+            error = Refusal(
+                Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                "the client may not use this transactional id; it needs a grant or an ACL",
+            )
+            for batch in batches:
+                self.fail(batch, error)
+            return []
+        return batches
+
     def _debt_s(self, batches: list[Batch]) -> float:
         debt_s = 0.0
         for batch in batches:
@@ -177,7 +192,10 @@ class Producers:
                 f"limit of partitions reached ({client.limits.max_partitions:,} per connection;"
                 " setting kafka.max_partitions)"
             )
-        topic = (await client.describe(key.topic)).partition(key.partition).full
+        await broker.permit(
+            client.principal, PRODUCE, Resource.of(name := client.name_of(key.topic))
+        )
+        topic = (await client.describe_authorized(name)).partition(key.partition).full
         suffix = key.producer_id if key.producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
         producer = Producer(self, key)
         try:
@@ -215,16 +233,12 @@ class Producers:
                 f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
                 " reached a quota or rate limit; try again",
             )
-        if len(batch.content) > (max_bytes := max_batch_bytes(session.policies)):
-            raise MessageTooLarge(
-                f"the batch is too large: it has {len(batch.content)} bytes; this topic accepts"
-                f" {max_bytes} (config max.message.bytes, or policy max_message_size_bytes)"
-            )
         rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
         append_time_ms = now_ms if rules.has_append_times else None
-        checked = check_records(
-            batch.content, header, needs_keys=rules.needs_keys, append_time_ms=append_time_ms
-        )
+        checked = check_records(batch.content, header, rules, now_ms)
+        if rules.compression:
+            checked = await recompressed(checked, rules)
+        session.limits_payloads = not rules.has_own_max
         parts = []
         if delays.applies(session, header):
             records = records_of(checked.content, header)

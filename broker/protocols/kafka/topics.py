@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -11,6 +13,7 @@ from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.protocols.kafka import configs, replicas
 from broker.protocols.kafka.client import Client
+from broker.protocols.kafka.config_values import DEFINITIONS, Type, items_of
 from broker.protocols.kafka.configs import Configs
 from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import topics as wire
@@ -81,8 +84,6 @@ async def _create(
     if not only_check:
         create = partial(api.topics.topics.create, name.full, partitions)
         await api.tenants.create_topic_with_policies(name, changes_for, create)
-    elif await client.broker.catalog.find(name) is not None:
-        raise ResourceExists(f"{name.full} exists")
 
 
 class Topics:
@@ -93,9 +94,14 @@ class Topics:
 
     async def create(self, request: wire.CreateTopicsRequest) -> wire.CreateTopicsResponse:
         """Create partitioned topics, or only validate them. Each topic fails alone."""
-        results = [wire.CreatedTopic(one.name) for one in request.topics]
-        for topic, result in zip(request.topics, results, strict=True):
+        counts, topics = (
+            Counter(x.name for x in request.topics),
+            {x.name: x for x in request.topics},
+        )
+        results = [*map(wire.CreatedTopic, topics)]
+        for topic, result in zip(topics.values(), results, strict=True):
             try:
+                _check_once(topic.name, counts)
                 await self._create(topic, result, request.validate_only)
             except FAILURES as error:
                 result.error, result.message = described(error, ADMINISTRATION)
@@ -106,16 +112,17 @@ class Topics:
     ) -> None:
         client, name = self._client, self._client.name_of(topic.name)
         partitions, given = len(topic.replicas) or topic.partitions, _given(topic.configs)
-        if partitions != UNSPECIFIED:
-            _check_partitions(partitions, 0)
-        factor = replicas.asked_factor(topic)
-        configs.check(given)
         audit = "" if only_check else f"create {name.full} with the configs {given}"
         async with client.administration("topics.create", name, audit) as api:
+            if await client.broker.catalog.find(name) is not None:
+                raise ResourceExists(f"{name.full} exists")
+            valid, factor = configs.checked(given), replicas.asked_factor(topic)
+            if partitions != UNSPECIFIED:
+                _check_partitions(partitions, 0)
             policies = await client.broker.resolver.resolve(name)
             partitions = _default_partitions(policies) if partitions == UNSPECIFIED else partitions
             await _create(
-                client, api, name, partitions, given, factor=factor, only_check=only_check
+                client, api, name, partitions, valid, factor=factor, only_check=only_check
             )
             if not only_check:
                 result.topic_id = client.topic_id(await client.describe_authorized(name))
@@ -124,7 +131,9 @@ class Topics:
             partitions,
             factor or replication_factor(policies),
         )
-        values = configs.all_configs(policies) | (given if only_check else {})
+        values = {**configs.all_configs(policies), **given}
+        if not only_check:
+            values[configs.MAX_MESSAGE_BYTES] = str(configs.max_batch_bytes(policies))
         result.configs = [
             wire.CreatedConfig(key, value, source=SET_FOR_TOPIC if key in given else DEFAULT)
             for key, value in values.items()
@@ -146,6 +155,8 @@ class Topics:
                 async with client.administration(
                     "topics.delete", name, f"delete {name.full}"
                 ) as api:
+                    with suppress(TopicNotFound):
+                        result.topic_id = client.topic_id(await client.describe_authorized(name))
                     await api.topics.topics.delete(name.full, force=True)
             except FAILURES as error:
                 result.error, result.message = described(error, ADMINISTRATION)
@@ -191,13 +202,7 @@ class Topics:
                 result.error, result.message = described(error, ADMINISTRATION)
                 continue
             result.configs = [
-                wire.DescribedConfig(
-                    key,
-                    value,
-                    wanted.kind != TOPIC,
-                    SET_FOR_TOPIC if key in own else DEFAULT,
-                    config_type=configs.type_of(key, value),
-                )
+                _described(wanted.kind, key, value, key in own, request.with_synonyms)
                 for key, value in values.items()
                 if not wanted.keys or key in wanted.keys
             ]
@@ -253,6 +258,7 @@ class Topics:
         client, result = self._client, wire.AlteredResource(kind=resource.kind, name=resource.name)
         try:
             name = self._topic(resource.kind, resource.name)
+            _check_form(resource)
             audit = "" if only_check else f"change the configs of {name.full}: {resource!r:.500}"
             async with client.administration("policies.set", name, audit, ALTER_CONFIGS) as api:
                 await client.describe_authorized(name)
@@ -290,30 +296,61 @@ def _check_partitions(partitions: int, current: int) -> None:
         )
 
 
-def _given(listed: Iterable[wire.Config]) -> dict[str, str]:
-    return {one.name: one.value.strip() for one in listed if one.value is not None}
+def _check_once(name: str, counts: Counter[str]) -> None:
+    if counts[name] > 1:
+        raise Refusal(Code.INVALID_REQUEST, f"the request has {quoted(name)} twice; remove one")
+
+
+def _check_form(resource: wire.NewConfigs | wire.ConfigChanges) -> None:
+    """Raise Refusal for a config that is repeated, or that needs a value and has none."""
+    listed = resource.configs if isinstance(resource, wire.NewConfigs) else resource.changes
+    counts = Counter(one.name for one in listed)
+    for one in listed:
+        _check_once(one.name, counts)
+        if one.value is None and not (
+            isinstance(one, wire.ConfigChange) and one.operation == DELETE
+        ):
+            raise Refusal(Code.INVALID_REQUEST, f"{quoted(one.name)} is null; give it a value")
+
+
+def _described(
+    kind: int, name: str, value: str, is_set: bool, with_synonyms: bool
+) -> wire.DescribedConfig:
+    source = SET_FOR_TOPIC if is_set else DEFAULT
+    if kind != TOPIC:
+        return wire.DescribedConfig(
+            name, value, True, source, config_type=configs.BROKER_TYPES[name]
+        )
+    definition = DEFINITIONS[name]
+    synonym = name if is_set else definition.synonym
+    synonyms = [wire.Synonym(synonym, value, source)] if with_synonyms and synonym else []
+    return wire.DescribedConfig(name, value, False, source, False, synonyms, definition.type)
+
+
+def _given(listed: Iterable[wire.Config]) -> dict[str, str | None]:
+    return {one.name: one.value for one in listed}
 
 
 def _replaced(listed: Sequence[wire.Config], _policies: TopicPolicies) -> Configs:
-    return _given(listed)
+    return configs.checked(_given(listed))
 
 
 def _changed(changes: Sequence[wire.ConfigChange], policies: TopicPolicies) -> Configs:
     result = configs.in_effect(policies)
     for one in changes:
-        value = (one.value or "").strip()
+        is_list = one.name in DEFINITIONS and DEFINITIONS[one.name].type is Type.LIST
         if one.operation == SET:
-            result[one.name] = value
+            result[one.name] = one.value or ""
         elif one.operation == DELETE:
             result.pop(one.name, None)
-        elif one.operation in (APPEND, SUBTRACT) and one.name == configs.CLEANUP_POLICY:
-            before = result.get(one.name) or configs.all_configs(policies)[one.name]
-            old, new = ({*text.replace(" ", "").split(",")} for text in (before, value))
-            result[one.name] = ",".join(sorted(old | new if one.operation == APPEND else old - new))
+        elif one.operation in (APPEND, SUBTRACT) and is_list:
+            old, new = items_of(configs.all_configs(policies)[one.name]), items_of(one.value or "")
+            kept = old + new if one.operation == APPEND else [x for x in old if x not in new]
+            result[one.name] = ",".join(kept)
         else:
             raise Refusal(
                 Code.INVALID_CONFIG,
                 f"invalid operation {one.operation} on {quoted(one.name)}; use SET or DELETE, or"
-                f" APPEND or SUBTRACT for {configs.CLEANUP_POLICY}",
+                " APPEND or SUBTRACT for a list",
             )
     return result

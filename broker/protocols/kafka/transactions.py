@@ -101,7 +101,8 @@ class Transactions:
     async def _partitions(self, results: Sequence[TopicResult]) -> list[str]:
         """Return the partitions' full names. If any is unknown, set its error and raise Refusal."""
         refused, names = await self._client.refused((one.name for one in results), WRITE), []
-        topics = await self._client.existing(x.name for x in results if x.name not in refused)
+        permitted = (one.name for one in results if one.name not in refused)
+        topics = await self._client.existing(permitted, are_authorized=True)
         for wanted in results:
             topic = topics.get(wanted.name)
             for one in wanted.partitions:

@@ -22,6 +22,7 @@ from magnetar.runtime.clock import Clock
 from metadata.compaction import NOT_COMPACTED, CompactedRun
 from metadata.levels import COMPACTION, TIMED_COMPACTION
 from tenants.policies import UNLIMITED, TopicPolicies
+from tenants.timestamps import max_ahead_ms
 
 MIN_THRESHOLD_BYTES: Final = 64 << 20
 """The default threshold of a compacted topic, unless its run is larger."""
@@ -36,6 +37,14 @@ def threshold_bytes(policies: TopicPolicies, run: CompactedRun | None) -> int:
     if policies.expires_compacted and not policies.compacts:
         return 0  # the run expires before the log that follows it
     return max(MIN_THRESHOLD_BYTES, run.size_bytes)
+
+
+def dirty_bytes(policies: TopicPolicies, run: CompactedRun | None) -> float:
+    """Return the uncompacted size that has `compaction_dirty_percent`, or infinity."""
+    percent, clean_bytes = policies.compaction_dirty_percent, run.size_bytes if run else 0
+    if not percent or (percent == 100 and clean_bytes):
+        return math.inf
+    return max(clean_bytes * percent // max(100 - percent, 1), 1)
 
 
 class CompactorHost(Protocol):
@@ -226,11 +235,14 @@ class Compactor:
     async def _due_end(self) -> int:
         """Return the ordinal up to which the policies want the log compacted now, or 0."""
         log, policies = self._host.log, self._host.policies
-        threshold = threshold_bytes(policies, log.compacted_run)
+        run, now_ms = log.compacted_run, self._context.clock.wall_ms()
+        threshold, dirty = threshold_bytes(policies, run) or math.inf, dirty_bytes(policies, run)
         is_old = False
-        if self._erases and (oldest_ms := await self.ages.uncompacted_ms()):
-            is_old = self._context.clock.wall_ms() - oldest_ms >= policies.compaction_max_lag_ms
-        if not (is_old or 0 < threshold <= self._uncompacted_bytes()):
+        if (self._erases or dirty < math.inf) and (oldest_ms := await self.ages.uncompacted_ms()):
+            is_old = self._erases and now_ms - oldest_ms >= policies.compaction_max_lag_ms
+            is_closed = now_ms - oldest_ms >= policies.max_ledger_age_ms
+            threshold = min(threshold, max(dirty, 0 if is_closed else policies.max_ledger_bytes))
+        if not (is_old or threshold <= self._uncompacted_bytes()):
             return 0
         end = await self._compactable_end()
         size_bytes = self._uncompacted_bytes() - log.index.bytes_from(end)
@@ -274,7 +286,8 @@ class Compactor:
             or is_large
         ):
             until_ms = now_ms - policies.retention_ms
-            self.resume(Expiry(run, needed_from, log.offsets.start, until_ms, kept_bytes))
+            ahead_ms = max_ahead_ms(policies) if log.offsets.is_indexed else 0
+            self.resume(Expiry(run, needed_from, log.offsets.start, until_ms, kept_bytes, ahead_ms))
 
     async def _run(self, expiry: Expiry | None) -> None:
         host, context = self._host, self._context

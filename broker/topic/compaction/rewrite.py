@@ -37,6 +37,8 @@ class Expiry(NamedTuple):
     """The append time up to which entries are expired."""
     kept_bytes: float
     """The size that the run may keep under the policy `retention_bytes`."""
+    max_ahead_ms: int = 0
+    """How much later than its append time an entry expires, if it has such a timestamp."""
 
 
 class RunFigures:
@@ -140,7 +142,7 @@ class Rewrite:
                 left_bytes -= len(entry.encode())
                 if entry.end_ordinal > expiry.needed_from or not (
                     entry.end_ordinal <= expiry.deleted_below
-                    or entry.append_time_ms <= expiry.until_ms
+                    or entry.retained_from_ms(expiry.max_ahead_ms) <= expiry.until_ms
                     or left_bytes >= expiry.kept_bytes
                 ):
                     break

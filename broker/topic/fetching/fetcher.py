@@ -10,7 +10,7 @@ from broker.api.requests import InitialPosition, OffsetOutOfRange
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
 from broker.topic.log.holes import LOST
-from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
@@ -22,6 +22,7 @@ from ledger.position import Position
 from magnetar.entry import EntryHeader, EntryView, indexes_of, parse_header, parse_prefix
 from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.runtime.clock import Clock, yield_to_loop
+from tenants.policies import TopicPolicies
 
 MAX_POSITIONS: Final = 256
 """The number of offsets whose positions are remembered. Another one needs a binary search."""
@@ -37,6 +38,7 @@ class FetchHost(Protocol):
     """The members of `Topic` that `Fetcher` uses."""
 
     log: TopicLog
+    policies: TopicPolicies
     meters: Meters
     compactor: Compactor
     dispatch_rates: tuple[RateQueue, ...]
@@ -101,6 +103,10 @@ class Fetcher:
         return self._host.closing
 
     @property
+    def policies(self) -> TopicPolicies:
+        return self._host.policies
+
+    @property
     def end_offset(self) -> int:
         """The offset after the last stored message."""
         return self._log.end_ordinal
@@ -155,6 +161,7 @@ class Fetcher:
     ) -> list[Fetched]:
         """Return the entries from this offset on: at least one, if any is before `readable_end`.
 
+        Unless `committed`, they include the messages of open and of aborted transactions.
         Raises OffsetOutOfRange, or LedgerError if the next entry cannot be read.
         """
         if offset > self.end_offset:
@@ -171,8 +178,10 @@ class Fetcher:
             entries = await self._uncompacted(offset, max_bytes)
         if not entries or entries[0].first_ordinal > offset:
             await self._check_range(offset)  # retention may have deleted it meanwhile
+        if not committed:
+            return [Fetched(x.original if isinstance(x, AbortedEntry) else x) for x in entries]
         # A transaction that was open during the read may have been aborted since.
-        return [Fetched(one) for one in entries if not committed or one.first_ordinal < end]
+        return [Fetched(one) for one in entries if one.first_ordinal < end]
 
     async def _uncompacted(self, offset: int, max_bytes: int) -> list[StoredEntry]:
         """Read the log, but the compacted run where retention has deleted the log."""
@@ -228,10 +237,10 @@ class Fetcher:
             if uses_rate and queue.rate.limit:
                 queue.rate.take(messages, size_bytes, self._clock.monotonic_s())
 
-    async def find_time(self, time_ms: int, committed: bool = False) -> tuple[int, int] | None:
+    async def find_time(self, time_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first message that is not earlier, if any."""
         offset, end = await self._search_from(time_ms), self.end_offset
-        while (step := await self._search_step(offset, end, committed)) is not None:
+        while (step := await self._search_step(offset, end)) is not None:
             first, entries, offset = step
             for one in entries:
                 if found := _first_from(one, first, time_ms):
@@ -253,7 +262,7 @@ class Fetcher:
 
     async def _max_time_in(self, offset: int, end: int) -> tuple[int, int] | None:
         best: tuple[Fetched, int, int] | None = None
-        while (step := await self._search_step(offset, end, False)) is not None:
+        while (step := await self._search_step(offset, end)) is not None:
             first, entries, offset = step
             for one in entries:
                 time_ms = _max_time_from(one, first)
@@ -268,13 +277,11 @@ class Fetcher:
         is_later = time_ms > self._offsets.latest_ms
         return self.end_offset if is_later else self._offsets.search_from(time_ms)
 
-    async def _search_step(
-        self, offset: int, end: int, committed: bool
-    ) -> tuple[int, list[Fetched], int] | None:
+    async def _search_step(self, offset: int, end: int) -> tuple[int, list[Fetched], int] | None:
         """Read some entries before `end`. Return their first offset, them, and the next offset."""
         await yield_to_loop()
         offset = max(offset, await self.start_offset())
-        if offset >= end or not (entries := await self.read(offset, SEARCH_BYTES, committed)):
+        if offset >= end or not (entries := await self.read(offset, SEARCH_BYTES)):
             return None
         self._remember(following := entries[-1].entry.end_ordinal, entries[-1].entry.position)
         return offset, entries, following

@@ -3,7 +3,16 @@
 from __future__ import annotations
 
 from ledger.position import Position
-from magnetar.entry import FORMAT_VERSION, EntryView, Flag, batch_flags, parse_header, parse_prefix
+from magnetar.entry import (
+    FORMAT_VERSION,
+    EntryView,
+    Flag,
+    batch_flags,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+)
+from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.entry.prefix import batch_version
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
@@ -68,6 +77,16 @@ class StoredEntry:
             return PickedView(batch, self.picked.to_bytes((self.count + 7) // 8, "little"))
         return EntryView(batch, verify=False)
 
+    def retained_from_ms(self, max_ahead_ms: int) -> int:
+        """Return the append time, or a later timestamp that the producer chose, within a limit."""
+        time_ms = 0
+        if max_ahead_ms and self.picked:
+            time_ms = max(map(self.view().timestamp_ms, indexes_of(self.present)), default=0)
+        elif max_ahead_ms:
+            batch = parse_prefix(self.body)[1]
+            time_ms = max_timestamp_ms(batch, parse_header(batch)) or 0
+        return min(max(time_ms, self.append_time_ms), self.append_time_ms + max_ahead_ms)
+
     @property
     def expires(self) -> bool:
         """Whether any message of the entry has its own time to live."""
@@ -80,9 +99,9 @@ class StoredEntry:
 
 
 class AbortedEntry(StoredEntry):
-    """An entry of an aborted transaction."""
+    """An entry of an aborted transaction. `original` is for the readers of uncommitted messages."""
 
-    __slots__ = ("removed",)
+    __slots__ = ("original", "removed")
 
     def __init__(self, entry: StoredEntry) -> None:
         super().__init__(
@@ -94,6 +113,7 @@ class AbortedEntry(StoredEntry):
             entry.body,
         )
         self.removed = (1 << entry.count) - 1
+        self.original = entry
 
 
 class ErasedEntry(StoredEntry):

@@ -94,6 +94,7 @@ class ProducerSession:
         "keeps_partition",
         "last_sequence_id",
         "layout",
+        "limits_payloads",
         "max_message_size_bytes",
         "may_send_dead_letters",
         "on_held_up",
@@ -167,6 +168,8 @@ class ProducerSession:
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""
         self.keeps_partition = False
+        self.limits_payloads = True
+        """Whether a `max_message_size_bytes` below the default also applies before compression."""
         self.outdated = False
         """Whether new batches are refused, because the topic has had another layout (Z1)."""
         self.on_outdated: Callable[[], None] = lambda: None

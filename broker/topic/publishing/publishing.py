@@ -70,6 +70,8 @@ from metadata.layouts import Layout
 from metadata.levels import PRIORITIES, entry_formats
 from tenants.policies import TopicPolicies
 
+_DEFAULT_MAX_BYTES = TopicPolicies().max_message_size_bytes
+
 NEVER_RESIZED = Layout(0)
 STORED_POLL_S = 0.002
 
@@ -490,6 +492,8 @@ class Publishing:
             if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
                 raise ChecksumMismatch("a batch was damaged in transit; send it again") from None
             raise
+        if not session.limits_payloads:
+            max_bytes = max(max_bytes, _DEFAULT_MAX_BYTES)
         if (
             header.uncompressed_bytes > max_bytes
             and (largest := max_payload_bytes(batch, header)) > max_bytes

@@ -2,6 +2,7 @@
 
 - `holds`: lists who still needs the topic's messages.
 - `retention`: deletes consumed ledgers.
+- `future_timestamps`: finds the messages that are kept longer because of their timestamps.
 - `backlog_quota`: limits the backlog.
 - `backlog_summary`: finds the size and age of each backlog.
 - `space_report`: explains why each ledger has not been deleted yet.

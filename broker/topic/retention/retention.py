@@ -20,6 +20,7 @@ from broker.topic.compaction.compactor import Compactor
 from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.tenant_quota import TenantQuota
+from broker.topic.retention.future_timestamps import FutureTimestamps
 from broker.topic.retention.holds import Holds
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
@@ -27,6 +28,7 @@ from magnetar.ids import EntryId
 from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo
 from tenants.policies import UNLIMITED, TopicPolicies
+from tenants.timestamps import max_ahead_ms
 
 SMALL_LEDGER_BYTES = 1 << 20
 SMALL_LEDGER_IDLE_FACTOR = 15
@@ -56,6 +58,7 @@ class Retention:
         self._log = log
         self._state = state
         self._clock = clock
+        self.future_timestamps = FutureTimestamps(log)
         self._current_ledger = -1
         self._current_since_ms = 0
 
@@ -66,7 +69,7 @@ class Retention:
         if self._is_to_be_rolled(consumed):
             await self._log.managed.roll()
         deletable = await self.deletable(consumed)
-        gone = deletable[: self.count_unretained(deletable, consumed)]
+        gone = deletable[: await self.count_unretained(deletable, consumed)]
         if start := min(self._log.offsets.start, consumed):  # retention does not keep these
             gone = max(gone, await self.deletable(start), key=len)
         if gone and _last_of(gone[-1]) > self._state.checkpoint_position:
@@ -179,14 +182,21 @@ class Retention:
         end = await self._log.first_ordinal_of(following.ledger_id)
         return (self._log.end_ordinal if end is None else end) <= consumed
 
-    def count_unretained(self, deletable: Sequence[LedgerInfo], consumed: int) -> int:
+    async def count_unretained(self, deletable: Sequence[LedgerInfo], consumed: int) -> int:
         """Return how many of the oldest consumed ledgers are beyond the retention time or size."""
         policies, log = self._host.policies, self._log.managed
         now_ms, kept, later_bytes = self._clock.wall_ms(), 0, 0
         if (written := self.open_ledger()) is not None:
             later_bytes = self._log.index.bytes_consumed(written, consumed)
+        expired = [one for one in deletable if retained_until_ms(one, policies) <= now_ms]
+        first_kept = None
+        if expired and policies.retention_ms:
+            first_kept = await self.future_timestamps.first_after(
+                expired[-1], now_ms - int(policies.retention_ms), max_ahead_ms(policies)
+            )
         for info in reversed(deletable):
-            if retained_until_ms(info, policies) <= now_ms or (
+            is_ahead = first_kept is not None and info.ledger_id >= first_kept
+            if (retained_until_ms(info, policies) <= now_ms and not is_ahead) or (
                 UNLIMITED < policies.retention_bytes <= later_bytes
             ):
                 break

@@ -122,7 +122,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     keeping = sorted((one for one in topic.holds if one.keeps), key=lambda one: one.ordinal)
     consumed = topic.holds.kept_from()
     deletable = await topic.retention.deletable(consumed)
-    unretained = topic.retention.count_unretained(deletable, consumed)
+    unretained = await topic.retention.count_unretained(deletable, consumed)
     kept = {info.ledger_id for info in deletable[unretained:]}
     consumed_ids = {info.ledger_id for info in deletable}
     ledgers = log.managed.record.ledgers
@@ -174,10 +174,11 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
             else (f"retention keeps the newest {limit} bytes")
         )
         return Holder(Reason.RETENTION_FOR_EVER, text)
+    ahead_until_ms = topic.retention.future_timestamps.found_ms + policies.retention_ms
     return Holder(
         Reason.RETENTION_TIME,
         f"retention keeps it for {policies.retention_minutes} minutes after its newest message",
-        until_ms=int(retained_until_ms(info, policies)),
+        until_ms=int(max(retained_until_ms(info, policies), ahead_until_ms)),
     )
 
 

@@ -115,6 +115,15 @@ def summary_of(content: bytes, header: BatchHeader) -> tuple[int, bool]:
     return max(one[0] for one in records), all(one[1] is not None for one in records)
 
 
+def max_record_bytes(content: bytes) -> int:
+    """Return the size of the largest record, given records that were checked."""
+    at = largest = 0
+    while at < len(content):
+        size, at = _varint(content, at)
+        at, largest = at + size, max(largest, size)
+    return largest
+
+
 def _check_count(header: BatchHeader) -> None:
     if not 1 <= header.records == header.last_offset_delta + 1 <= MAX_MESSAGES_A_BATCH:
         raise InvalidFrame(

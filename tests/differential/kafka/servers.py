@@ -28,6 +28,7 @@ SHORT_TIMERS = {
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 500,
 }
 OUR_DEFAULTS = {
+    "group.min.session.timeout.ms": 1_000,
     "log.message.timestamp.after.max.ms": (1 << 63) - 1,
     "message.max.bytes": 5_242_752,
 }

@@ -90,6 +90,7 @@ class Session:
         """Send a request that changes metadata, and wait until the broker has applied it."""
         response = await self.call(request, version)
         await self.barrier()
+        self._idle[True].clear()  # in both systems, new ACLs reach open connections a little later
         return response
 
     async def barrier(self) -> None:

@@ -24,6 +24,7 @@ import zstandard
 from broker.api.refusal import Refusal
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import Fixed, Versions
+from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.outbound import batch_of
 from broker.topic.fetching.fetcher import Fetched
@@ -110,7 +111,9 @@ def _batch(random: Random) -> None:
     header = kafka.BatchHeader._make(kafka.HEADER.unpack_from(head))
     batch = memoryview(kafka.encode(header, content[kafka.HEADER.size :]))
     time_ms = random.choice((None, 9))
-    checked = check_records(batch, check_header(batch), needs_keys=False, append_time_ms=time_ms)
+    checked = check_records(
+        batch, check_header(batch), ProduceRules(has_append_times=bool(time_ms)), time_ms or 0
+    )
     try:
         stored = checked.encode("p", None)
         check(stored)

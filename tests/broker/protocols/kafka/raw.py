@@ -90,7 +90,10 @@ class RawClient:
 
     async def committed(self, group: str, topic: str) -> commits.PartitionOffset:
         request = commits.OffsetFetchRequest(group, [commits.WantedOffsets(topic, [0])])
-        return (await self.call(request, 7)).topics[0].partitions[0]
+        response = await self.call(request, 7)
+        if response.error:
+            return commits.PartitionOffset(error=response.error)
+        return response.topics[0].partitions[0]
 
     async def join_alone(self, group: str) -> tuple[int, str]:
         """Form a group of one, and return its generation and the member's id."""

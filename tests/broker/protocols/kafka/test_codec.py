@@ -17,6 +17,7 @@ from kio.serial import entity_reader, entity_writer
 from broker.protocols.kafka import single_batch
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import MAX_ITEMS, Reader, decode, encode
+from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.messages import records
 from broker.protocols.kafka.messages.cluster import MetadataRequest, WantedTopic
@@ -125,7 +126,7 @@ def test_a_batch_that_decompresses_to_too_much_is_refused(code, compress):
     )
 
     with pytest.raises(InvalidFrame, match="more than 67,108,864 bytes"):
-        check_records(large, check_header(large), needs_keys=False, append_time_ms=None)
+        check_records(large, check_header(large), ProduceRules(), 0)
 
 
 def test_zstandard_frames_without_a_size_are_read():

@@ -290,7 +290,9 @@ async def test_compacted_records_free_their_log_and_outlast_the_policy(raw, sdk,
 async def test_a_full_response_converts_no_further_partition(raw, sdk, monkeypatch):
     await (await sdk.create_producer("t")).send(bytes(1_000))
     converted = []
-    monkeypatch.setattr(fetch, "batch_of", lambda one: converted.append(one) or batch_of(one))
+    monkeypatch.setattr(
+        fetch, "batch_of", lambda *given: converted.append(given) or batch_of(*given)
+    )
     request = wire.fetch("t", [0])
     request.max_bytes, request.topics = 1_500, request.topics * 50
 

@@ -88,7 +88,7 @@ async def test_an_aborted_highest_timestamp_causes_no_scan_of_the_log(raw, loade
     offsets, read = [], Fetcher.read
     monkeypatch.setattr(Fetcher, "read", lambda *given: offsets.append(given[1]) or read(*given))
 
-    assert await highest(raw) == (39, TIME_MS - 1)
+    assert await highest(raw) == await highest(raw, "t", True) == (40, TIME_MS)  # as in Kafka
     assert min(offsets) > 20
 
 

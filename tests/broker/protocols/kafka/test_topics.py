@@ -123,7 +123,7 @@ async def test_configs_set_policies_and_are_reported_as_given(raw, sdk):
     found, policies = await configs_of(raw), await sdk.admin.policies.get(topic="t")
     assert policies["retention_minutes"] == 2 and policies["compaction_threshold_bytes"]
     assert (found["retention.ms"], found["min.insync.replicas"]) == (("61000", 1), ("2", 1))
-    assert (found["cleanup.policy"], found["retention.bytes"]) == (("compact,delete", 1), ("-1", 5))
+    assert (found["cleanup.policy"], found["retention.bytes"]) == (("delete,compact", 1), ("-1", 5))
 
     assert not await alter(raw, "retention.ms", None, 1)
     assert (await configs_of(raw))["retention.ms"] == (str(WEEK_MINUTES * 60_000), 5)
@@ -220,7 +220,7 @@ async def test_a_topic_grows_and_gets_another_id_when_it_is_created_again(raw):
     assert (deleted.topics[0].name, deleted.topics[0].error) == ("t", 0)
     wanted = [cluster.WantedTopic(one.topic_id) for one in (again, first)]
     found = (await raw.call(cluster.MetadataRequest(wanted))).topics
-    assert {one.name: one.error for one in found} == {"t": 0, "": Code.UNKNOWN_TOPIC_ID}
+    assert {one.name: one.error for one in found} == {"t": 0, None: Code.UNKNOWN_TOPIC_ID}
 
 
 async def test_a_newer_version_of_api_versions_is_answered_in_version_0(raw):

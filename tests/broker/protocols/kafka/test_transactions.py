@@ -143,10 +143,13 @@ async def test_an_aborted_batch_becomes_a_marker_at_its_last_offset(raw, sdk, co
         await eventually(lambda: _is_compacted(sdk, "c-partition-0"))
 
     for offset in range(3):
-        marker = kafka.header_of(content := (await raw.fetch("c", offset)).records)
+        request = wire.fetch("c", [offset])
+        request.isolation_level = 1
+        content = (await raw.call(request)).topics[0].partitions[0].records
+        marker = kafka.header_of(content)
         assert (marker.base_offset, marker.last_offset_delta, marker.records) == (2, 0, 1)
         assert marker.attributes & kafka.CONTROL and b"secret" not in bytes(content)
-    assert (await raw.offset("c", 0)).offset == -1
+    assert (await raw.offset("c", 0)).offset == (-1 if compacts else 0)
 
 
 async def _is_compacted(sdk, topic: str) -> bool:

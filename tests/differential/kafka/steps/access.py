@@ -97,6 +97,7 @@ async def delete_password(session, user, mechanism):
 @action(lambda chance: {"names": chance.choice((None, ["other"], ["other", "other"], [USER]))}, 0.5)
 async def describe_passwords(session, names):
     wanted = names and [users.UserName(session.name(one)) for one in names]
-    response = await session.call(users.DescribeUserScramCredentialsRequest(wanted))
+    send = session.call if names else session.ask  # Kafka does not respond if it refuses this
+    response = await send(users.DescribeUserScramCredentialsRequest(wanted))
     response.users = [one for one in response.users if session.is_own(one.name)]
     return session.seen(response)

@@ -45,9 +45,8 @@ async def elect_leader(session, topic, partition=0, kind=0, version=None):
 @action(lambda chance: {"topic": chance.topic()}, 0.5)
 async def list_reassignments(session, topic):
     wanted = [maintenance.TopicPartitions(session.name(topic), [0])]
-    return session.seen(
-        await session.call(maintenance.ListPartitionReassignmentsRequest(30_000, wanted))
-    )
+    response = await session.call(maintenance.ListPartitionReassignmentsRequest(30_000, wanted))
+    return session.seen(response, *["topics"] * bool(response.error))
 
 
 @action(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from broker.protocols.kafka.messages import commits as messages
-from tests.differential.kafka.steps.groups import MEMBERS, Members
+from tests.differential.kafka.steps.groups import MEMBERS, Members, SentOffsets
 from tests.differential.kafka.steps.registry import action
 
 
@@ -37,6 +37,8 @@ async def commit(
     metadata = "m" * metadata if type(metadata) is int else metadata
     offsets = [messages.CommitPartition(partition, offset, leader_epoch, metadata)]
     generation, *ids = session.state(Members).caller(group, member)
+    if any(one.join is None for one in session.state(Members)[group].values()):
+        version = None  # the protocol `consumer` came with the newest version
     request = messages.OffsetCommitRequest(
         session.name(group),
         generation + change,
@@ -65,6 +67,10 @@ async def fetch_offsets(session, group, topic=None, require_stable=False, versio
         name, wanted, [messages.WantedGroup(name, topics=wanted)], require_stable
     )
     response = await session.call(request, version)
+    for part in (response, *response.groups) if topic is None else ():
+        for listed in part.topics:  # only Kafka lists the partitions with a negative offset
+            listed.partitions = [x for x in listed.partitions if x.offset >= 0 or x.error]
+        part.topics = [one for one in part.topics if one.partitions]
     for one in (
         x for part in (response, *response.groups) for t in part.topics for x in t.partitions
     ):
@@ -81,6 +87,8 @@ async def fetch_offsets(session, group, topic=None, require_stable=False, versio
     }
 )
 async def delete_offsets(session, group, topic, partition=0):
+    if await session.state(SentOffsets).may_be_pending(session, group):
+        return "only Kafka deletes pending offsets"
     wanted = messages.WantedOffsets(session.name(topic), [partition])
     return session.seen(
         await session.call(messages.OffsetDeleteRequest(session.name(group), [wanted]))

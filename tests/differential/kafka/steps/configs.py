@@ -8,17 +8,19 @@ from tests.differential.kafka.steps.registry import action
 TOPIC = 2
 DAY_MS = 86_400_000
 HARMLESS = {
-    "cleanup.policy": ("delete", "compact", "compact,delete"),
+    "cleanup.policy": ("delete", "compact", "compact,delete", "delete,compact", ""),
     "compression.type": ("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
-    "delete.retention.ms": ("0", "1000"),
+    "delete.retention.ms": ("0", "+1000", " 007"),
     "max.decompressed.message.bytes": ("1000", "1000000"),
     "max.message.bytes": ("0", "100", "2000", "100000", "20971520"),
     "message.timestamp.after.max.ms": ("600000", str(3 * DAY_MS)),
     "message.timestamp.before.max.ms": ("600000", str(3 * DAY_MS)),
     "message.timestamp.type": ("CreateTime", "LogAppendTime"),
+    "min.cleanable.dirty.ratio": ("1", ".50", "1e-4", "0.00025d"),
     "min.compaction.lag.ms": ("0", "60000"),
     "min.insync.replicas": ("1", "2"),
-    "retention.bytes": ("-1", "1073741824"),
+    "preallocate": ("TRUE", "false"),
+    "retention.bytes": ("-1", "-3", "1073741824"),
     "retention.ms": ("-1", str(30 * DAY_MS + 1)),
 }
 """Values that start no cleanup during a run, whose time nobody could compare."""
@@ -38,8 +40,6 @@ NAMES = (
     "flush.ms",
     "index.interval.bytes",
     "max.compaction.lag.ms",
-    "min.cleanable.dirty.ratio",
-    "preallocate",
     "remote.log.copy.disable",
     "remote.log.delete.on.disable",
     "remote.storage.enable",

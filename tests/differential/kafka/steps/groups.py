@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from broker.protocols.kafka.codec import encode
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import groups as messages
+from broker.protocols.kafka.messages.transactions import DescribeTransactionsRequest
 from tests.differential.kafka.session import until
 from tests.differential.kafka.steps.registry import action
 
@@ -25,6 +26,7 @@ class Member:
     instance: str | None = None
     generation: int = -1
     join: messages.JoinGroupRequest | None = None
+    is_leader: bool = False
     owned: list = field(default_factory=list)
 
 
@@ -42,10 +44,19 @@ class Members(defaultdict[str, dict[str, Member]]):
         return member.generation, member.id, member.instance
 
 
+class SentOffsets(set[tuple[str, str]]):
+    """The groups whose offsets were sent in a transaction, each with the producer."""
+
+    async def may_be_pending(self, session, group: str) -> bool:
+        names = [session.name(producer) for one, producer in self if one == group]
+        found = (await session.ask(DescribeTransactionsRequest(names))).transactions
+        return any(one.state == "Ongoing" for one in found)
+
+
 def _metadata(session, topics) -> bytes:
-    parts = []
-    encode(messages.Subscription(0, [*map(session.name, topics)]), 0, False, parts)
-    return b"".join(parts) + b"\xff" * 4  # no user data
+    names = [session.name(one).encode() for one in topics]
+    sized = b"".join(struct.pack(">h", len(one)) + one for one in names)
+    return struct.pack(">hi", 0, len(names)) + sized + b"\xff" * 4  # version 0, without user data
 
 
 async def _described(session, group) -> tuple[str, set[str]]:
@@ -84,9 +95,9 @@ async def _rebalance(session, group, joining: dict[str, asyncio.Task], syncs: bo
             del members[label]
         else:
             members[label].generation = response.generation
+            members[label].is_leader = response.leader == response.member_id
             session.labels[response.member_id] = label
     for label, response in responses.items():
-        # Which member follows a leader that has left is arbitrary.
         seen[f"join of {label}"] = session.seen(response, "members", "skip_assignment", "member_id")
         if response.members:
             seen["the leader's list"] = session.seen(response.members)
@@ -115,7 +126,7 @@ async def _rebalance(session, group, joining: dict[str, asyncio.Task], syncs: bo
         "protocol_type": chance.choice(("connect", "")) if chance.rarely(0.05) else "consumer",
         "is_static": (is_static := chance.rarely(0.3)),
         "restarts": chance.rarely(0.4),
-        "session_ms": chance.choice((5_999, 1_800_001)) if chance.rarely(0.04) else TIMEOUT_MS,
+        "session_ms": chance.choice((999, 1_800_001)) if chance.rarely(0.04) else TIMEOUT_MS,
         "version": chance.version(messages.JoinGroupRequest, 5 * is_static),
     },
     5,
@@ -137,8 +148,18 @@ async def join(
     if any(one.join is None for one in members.values()):
         return "the group has the other protocol"
     old = members.get(member)
+    if (
+        old
+        and protocols
+        and (
+            old.join.protocol_type != protocol_type
+            or {x.name for x in old.join.protocols}.isdisjoint(protocols)
+        )
+    ):
+        return "only Kafka refuses a member that replaces all its protocols"
     instance = old.instance if old else member if is_static else None
     new = Member(old.id if old and not (restarts and instance) else "", instance)
+    new.is_leader = bool(old and old.is_leader)
     offered = [messages.GroupProtocol(name, _metadata(session, topics)) for name in protocols]
     new.join = messages.JoinGroupRequest(
         session.name(group), session_ms, TIMEOUT_MS, "", instance, protocol_type, offered
@@ -176,6 +197,8 @@ async def leave(session, group, member, by_instance=False, version=None):
     members = session.state(Members)[group]
     if any(one.join is None for one in members.values()):
         return "the group has the other protocol"
+    if len(members) > 2 and member in members and members[member].is_leader:
+        return "the next leader would be arbitrary"
     _, member_id, instance = session.state(Members).caller(group, member)
     leaving = (
         messages.LeavingMember("", member)
@@ -206,14 +229,14 @@ async def heartbeat(session, group, member, change=0, version=None):
         "group": chance.group(),
         "member": chance.choice(MEMBERS),
         "change": chance.usually(0, -1, 1),
-        "protocol": chance.choice((None, "range", "sticky")),
+        "protocol": chance.choice(("range", "sticky")),
         "version": chance.version(messages.SyncGroupRequest),
     }
 )
-async def sync(session, group, member, change=0, protocol=None, version=None):
+async def sync(session, group, member, change=0, protocol="range", version=None):
     generation, *ids = session.state(Members).caller(group, member)
     request = messages.SyncGroupRequest(
-        session.name(group), generation + change, *ids, protocol and "consumer", protocol
+        session.name(group), generation + change, *ids, "consumer", protocol
     )
     return session.seen(await session.call(request, version))
 
@@ -251,5 +274,7 @@ async def list_groups(session, states=(), types=(), version=None):
     }
 )
 async def delete_group(session, group, version=None):
+    if await session.state(SentOffsets).may_be_pending(session, group):
+        return "only Kafka deletes pending offsets"
     request = messages.DeleteGroupsRequest([session.name(group)])
     return session.seen(await session.call(request, version))

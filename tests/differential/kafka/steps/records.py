@@ -231,7 +231,11 @@ async def list_offset(session, topic, time, partition=0, committed=False, versio
     )
     response = await session.call(messages.ListOffsetsRequest(-1, committed, [wanted]), version)
     result = response.topics[0].partitions[0]
-    result.offset = session.state(Markers).counted(topic, partition, result.offset)
+    markers = session.state(Markers)
+    counted = markers.counted(topic, partition, result.offset)
+    if result.timestamp_ms > 0 and markers.real(topic, partition, counted) != result.offset:
+        return {"error": "a marker"}
+    result.offset = counted
     is_append_time = session.started_ms < result.timestamp_ms <= session.server.now_ms()
     found_ms = _time(session, result.timestamp_ms, is_append_time)
     return session.seen(result, "index", "timestamp_ms") | {"time": found_ms}

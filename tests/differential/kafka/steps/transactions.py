@@ -6,7 +6,7 @@ from broker.protocols.kafka.messages import records as record_messages
 from broker.protocols.kafka.messages import transactions as messages
 from magnetar.entry.kafka import TRANSACTIONAL
 from tests.differential.kafka.session import until
-from tests.differential.kafka.steps.groups import Members
+from tests.differential.kafka.steps.groups import Members, SentOffsets
 from tests.differential.kafka.steps.offsets import Markers
 from tests.differential.kafka.steps.records import Producer, Producers, encoded, send, some_records
 from tests.differential.kafka.steps.registry import action
@@ -130,6 +130,7 @@ async def send_offsets(
     session, producer, group, topic, offset, member=None, mistake=None, version=None
 ):
     seen, (name, *known) = {}, _named(session, producer, False)
+    session.state(SentOffsets).add((group, producer))
     if mistake != "not added":
         request = messages.AddOffsetsToTxnRequest(name, *known, session.name(group))
         seen["added"] = session.seen(await session.call(request))
@@ -180,6 +181,10 @@ async def let_transaction_time_out(session, producer, topic):
 async def describe_transactions(session, producers):
     request = messages.DescribeTransactionsRequest([*map(session.name, producers)])
     response = await session.call(request)
+    response.transactions = [
+        messages.DescribedTransaction(one.error, one.transactional_id) if one.error else one
+        for one in response.transactions
+    ]
     for one in response.transactions:
         one.topics = [topic for topic in one.topics if topic.name != "__consumer_offsets"]
     return session.seen(response)

@@ -1,0 +1,35 @@
+from tests.differential.differences import Accepted, differences, unlisted
+from tests.differential.kafka.steps.registry import ACTIONS
+from tests.differential.kafka.subject import KAFKA
+from tests.differential.shrinking import shrink
+from tests.sim.mutants import ROOT
+
+
+async def test_shrinking_keeps_only_the_steps_that_the_difference_needs():
+    steps = [{"do": number} for number in range(55)]
+    needed = [steps[3], steps[31], steps[32], steps[54]]
+
+    async def differs(fewer):
+        return all(one in fewer for one in needed)
+
+    assert await shrink(steps, differs) == needed
+
+
+def test_an_accepted_difference_covers_only_its_path_and_its_values():
+    accepted = [Accepted("", "", "", [{"path": "read/epoch", "magnetar": "null"}])]
+    expected = [{"epoch": 0, "records": {"0": "a", "1": "b"}}, {"epoch": 0}]
+    found = differences([{"do": "read"}] * 2, expected, [{"records": {"0": "a"}}, {"epoch": 7}])
+    assert [str(one) for one in unlisted(found, accepted)] == [
+        'read/records/1: expected "b", got null',
+        "read/epoch: expected 0, got 7",
+    ]
+
+
+def test_two_hundred_seeds_use_every_action():
+    assert {step["do"] for seed in range(0, 800, 4) for step in KAFKA.steps_of(seed)} == {*ACTIONS}
+    assert KAFKA.steps_of(7) == KAFKA.steps_of(7)
+
+
+def test_every_mutant_matches_the_source_once():
+    for change in (one for mutant in KAFKA.mutants for one in mutant.changes):
+        assert (ROOT / change.file).read_text().count(change.old) == 1, change
