@@ -4,29 +4,38 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.messages import commits, groups
+from magnetar.entry import kafka
 from magnetar.murmur3 import murmur3_32
 from magnetar.topic import TopicName
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.lifecycle.model import Topic, colour_of
-from tests.lifecycle.sites import KEY
-from tests.lifecycle.steps.registry import open_topics, step
-from tests.lifecycle.verdict import MANUAL, Violation, attempts
+from tests.lifecycle.sites import KEY, Site
+from tests.lifecycle.steps.registry import open_topics, step, topics
+from tests.lifecycle.verdict import MANUAL, Violation, attempts, eventually, require, until
 from tests.lifecycle.world import PRODUCER, World, full
 from tests.sim.kafka import wire
 
-RETRIABLE = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.NOT_LEADER_OR_FOLLOWER, Code.REQUEST_TIMED_OUT)
+RETRIABLE = (
+    Code.UNKNOWN_TOPIC_OR_PARTITION,
+    Code.NOT_LEADER_OR_FOLLOWER,
+    Code.REQUEST_TIMED_OUT,
+    Code.NOT_COORDINATOR,
+    Code.COORDINATOR_NOT_AVAILABLE,
+)
 
 
 async def _at_leader(
-    world: World, role: str, name: TopicName, call: Callable[[RawClient], Awaitable]
+    site: Site, role: str, name: TopicName, call: Callable[[RawClient], Awaitable]
 ):
     """Return the first result without an error that any broker gives."""
     user, password = f"{name.tenant}/{name.namespace}/{role}", f"token:{KEY.sign({'sub': role})}"
     async for _ in attempts():
-        for address in world.active.kafka_addresses:
+        for address in site.kafka_addresses:
             async with connected(address) as client:
                 await client.log_in(user, password)
                 if not (result := await call(client)).error:
@@ -61,7 +70,78 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
                 result.error = 0
             return result
 
-        first, again = [await _at_leader(world, PRODUCER, name, produce) for _ in range(2)]
+        first, again = [await _at_leader(world.active, PRODUCER, name, produce) for _ in range(2)]
         if again.base_offset not in (first.base_offset, -1):
             raise Violation(MANUAL, f"a resent batch of {name} got another offset: {again}")
     world.model.confirm(topic, numbers)
+
+
+@dataclass
+class _Group:
+    """A new consumer group at one site, which reads the first partition of a topic."""
+
+    site: Site
+    topic: TopicName
+    name: str
+
+    async def _call(self, call: Callable[[RawClient], Awaitable]):
+        return await _at_leader(self.site, "root", self.topic, call)
+
+    async def commit(self, offset: int) -> None:
+        wanted = [commits.CommitTopic(self.topic.local, [commits.CommitPartition(0, offset)])]
+
+        async def commit(client: RawClient):
+            response = await client.call(commits.OffsetCommitRequest(self.name, topics=wanted))
+            return response.topics[0].partitions[0]
+
+        await self._call(commit)
+
+    async def offset(self) -> int:
+        return (await self._call(lambda x: x.committed(self.name, self.topic.local))).offset
+
+    async def delete(self) -> None:
+        async def delete(client: RawClient):
+            return (await client.call(groups.DeleteGroupsRequest([self.name]))).groups[0]
+
+        await self._call(delete)
+
+    async def batches(self) -> dict[int, set[bytes | None]]:
+        """Return the values of each stored batch, by the offset after it."""
+        local, found = self.topic.local, {}
+        offset = (await self._call(lambda x: x.offset(local, -2))).offset
+        while records := (await self._call(lambda x, at=offset: x.fetch(local, at))).records:
+            for batch in wire.batches_in(records):
+                header = kafka.header_of(batch)
+                offset = header.base_offset + header.last_offset_delta + 1
+                found[offset] = {*wire.values_in(batch).values()} if header.records else set()
+        return found
+
+
+def _values_after(batches: dict[int, set[bytes | None]], offset: int) -> set[bytes | None]:
+    return {value for end, values in batches.items() if end > offset for value in values}
+
+
+@step(2, lambda world: topics(world) if world.replicating else [])
+async def move_kafka_group(world: World, topic: Topic) -> None:
+    """Commit at the active site and reset, and check that the standby would skip nothing."""
+    name, group = TopicName.parse(full(topic)), f"moving-{world.random.getrandbits(32)}"
+    here, there = _Group(world.active, name, group), _Group(world.standby, name, group)
+    batches = await here.batches()
+    for offset in sorted(world.random.choices([0, *batches], k=2), reverse=True):
+        await here.commit(offset)
+
+        async def check(offset=offset) -> None:
+            translated, stored = await there.offset(), await there.batches()
+            require(translated >= 0, MANUAL, f"the standby has no offset for a group of {name}")
+            owed = _values_after(batches, offset) & _values_after(stored, -1)
+            skipped = owed - _values_after(stored, translated)
+            require(not skipped, MANUAL, f"a group of {name} would skip {skipped} at the standby")
+
+        await eventually(check)
+    await here.delete()
+
+    async def is_deleted() -> bool:
+        found = [(await site.admin.topics.stats(name.full)).groups for site in world.sites]
+        return all(one.name != group for listed in found for one in listed)
+
+    await until(is_deleted, f"both sites have deleted a group of {name}")
