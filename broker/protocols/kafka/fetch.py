@@ -323,7 +323,7 @@ class Fetches:
         audit = f"delete the records of partition {index} of {name.full} before {offset}"
         async with client.administration(operation, name, audit):
             policies = await client.broker.resolver.resolve(name)
-            if "delete" not in configs.all_configs(policies)[configs.CLEANUP_POLICY]:
+            if configs.all_configs(policies)[configs.CLEANUP_POLICY] == "compact":
                 raise Refusal(
                     Code.POLICY_VIOLATION,
                     f"cannot delete records of {name.full}; add delete to its cleanup.policy",

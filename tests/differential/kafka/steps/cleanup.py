@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from tests.differential.kafka.steps.configs import alter
 from tests.differential.kafka.steps.offsets import Markers, offset_at
-from tests.differential.kafka.steps.records import MINUTE_MS, delete_records, produce, read_all
+from tests.differential.kafka.steps.records import (
+    MINUTE_MS,
+    OWN_TIME,
+    delete_records,
+    produce,
+    read_all,
+)
 from tests.differential.kafka.steps.registry import action
 from tests.differential.kafka.steps.transactions import TRANSACTIONAL_IDS, init_producer
 
@@ -63,7 +69,7 @@ async def _prepare(session, topic, configs):
 
 
 async def _stop(session, topic, configs) -> None:
-    await alter(session, topic, [[name, 1, None] for name in configs])
+    await alter(session, topic, [[name, 1, None] for name in configs if name != "cleanup.policy"])
 
 
 async def _stored(session, topic, committed=True):
@@ -89,14 +95,7 @@ async def _wait(session, topic, is_reached, at_least_s=0):
 
 async def _append_now(session, topic, key, value, ahead_ms=0):
     now_ms = session.server.now_ms() - session.started_ms
-    return await produce(session, topic, [[key, value, now_ms + ahead_ms, []]])
-
-
-def _without_own_times(seen):
-    for one in seen.get("records", {}).values():
-        if one["key"] == "last":
-            one["time"] = "of the step"
-    return seen
+    return await produce(session, topic, [[key, value, now_ms + ahead_ms, [[OWN_TIME, ""]]]])
 
 
 @action(lambda chance: {"topic": "t0", "case": chance.choice([*CASES])})
@@ -104,9 +103,13 @@ async def clean_up(session, topic, case):
     configs, goal, at_least_s = CASES[case]
     if "error" in (altered := await _prepare(session, topic, configs)):
         return altered
-    await session.server.let_pass(1.5)
-    await _append_now(session, topic, "last", "1")  # Kafka compacts only closed segments
-    seen = _without_own_times(await _wait(session, topic, GOALS[goal], at_least_s))
+    # Kafka compacts only closed segments, and removes tombstones only in a later compaction.
+    for number in range(3 if goal == "without tombstones" else 1):
+        await session.server.let_pass(1.5)
+        await _append_now(session, topic, f"last {number}", "1")
+        if goal == "without tombstones":
+            await _wait(session, topic, GOALS["compacted"])
+    seen = await _wait(session, topic, GOALS[goal], at_least_s)
     await _stop(session, topic, configs)
     return seen
 

@@ -20,12 +20,15 @@ from tests.differential.kafka.steps.offsets import (
     MAX_FETCHES,
     Markers,
     fetch_request,
+    offset_at,
     whole_batches,
 )
 from tests.differential.kafka.steps.registry import action
 from tests.sim.kafka import wire
 
 MINUTE_MS = 60_000
+OWN_TIME = "now"
+"""The header of a record whose timestamp depends on when its step ran."""
 CODECS = {
     "none": bytes,
     "gzip": gzip.compress,
@@ -180,7 +183,9 @@ async def read_all(session, topic, partition, offset, committed, max_bytes=1 << 
                     found[str(markers.counted(topic, partition, one.offset))] = {
                         "key": _shown(one.key),
                         "value": _shown(one.value),
-                        "time": _time(session, one.timestamp, one.timestamp_type),
+                        "time": OWN_TIME
+                        if OWN_TIME in dict(one.headers)
+                        else _time(session, one.timestamp, one.timestamp_type),
                         "headers": [[name, _shown(value)] for name, value in one.headers],
                         "codec": codec,
                     }
@@ -238,7 +243,12 @@ async def list_offset(session, topic, time, partition=0, committed=False, versio
     result.offset = counted
     is_append_time = session.started_ms < result.timestamp_ms <= session.server.now_ms()
     found_ms = _time(session, result.timestamp_ms, is_append_time)
-    return session.seen(result, "index", "timestamp_ms") | {"time": found_ms}
+    seen = session.seen(result, "index", "timestamp_ms") | {"time": found_ms}
+    is_search = time == "max" or time not in SPECIAL_TIMES
+    start = markers.counted(topic, partition, await offset_at(session, topic, partition, -2))
+    if is_search and 0 <= result.offset < start:
+        return {"error": "a deleted record"}
+    return {"trimmed": seen} if is_search and start > 0 else seen
 
 
 @action(

@@ -130,8 +130,9 @@ async def send_offsets(
     session, producer, group, topic, offset, member=None, mistake=None, version=None
 ):
     seen, (name, *known) = {}, _named(session, producer, False)
-    session.state(SentOffsets).add((group, producer))
-    if mistake != "not added":
+    (sent := session.state(SentOffsets)).add((group, producer))
+    # In Kafka, the partition that was added for one group serves the other too.
+    if mistake != "not added" or sum(one == producer for _, one in sent) > 1:
         request = messages.AddOffsetsToTxnRequest(name, *known, session.name(group))
         seen["added"] = session.seen(await session.call(request))
     offsets = messages.TxnCommitTopic(session.name(topic), [messages.TxnCommitPartition(0, offset)])
@@ -157,6 +158,7 @@ async def send_offsets(
 async def end_transaction(session, producer, commits, stale=False, version=None):
     request = messages.EndTxnRequest(*_named(session, producer, stale), commits)
     response = await session.call(request, version)
+    session.state(Producers)[producer].last_batches.clear()
     await _settle(session, producer)
     return session.seen(response)
 
