@@ -8,6 +8,11 @@ from dataclasses import dataclass
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
+from broker.protocols.kafka.messages.topics import (
+    ConfigChange,
+    ConfigChanges,
+    IncrementalAlterConfigsRequest,
+)
 from magnetar.entry import kafka
 from magnetar.murmur3 import murmur3_32
 from magnetar.topic import TopicName
@@ -74,6 +79,25 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
         if again.base_offset not in (first.base_offset, -1):
             raise Violation(MANUAL, f"a resent batch of {name} got another offset: {again}")
     world.model.confirm(topic, numbers)
+
+
+@step(1, open_topics)
+async def change_kafka_configs(world: World, topic: Topic) -> None:
+    """Set configs that change how batches are stored, but not what any consumer gets."""
+    name = TopicName.parse(full(topic))
+    values = {
+        "compression.type": world.random.choice(
+            ("producer", "uncompressed", "gzip", "lz4", "zstd")
+        ),
+        "max.message.bytes": world.random.choice(("1000000", str(20 << 20))),
+        "message.timestamp.after.max.ms": "60000",
+    }
+    changes = ConfigChanges(2, name.local, [ConfigChange(key, 0, x) for key, x in values.items()])
+
+    async def alter(client: RawClient):
+        return (await client.call(IncrementalAlterConfigsRequest([changes]))).resources[0]
+
+    await _at_leader(world.active, "root", name, alter)
 
 
 @dataclass

@@ -288,3 +288,19 @@ async def test_nothing_is_erased_or_expired_while_an_older_broker_runs(cluster, 
 
     assert shown(await read_all(cluster)) == "a=2"
     assert not owned(cluster).log.managed.record.compaction.erased_below
+
+
+async def test_the_dirty_share_starts_a_compaction_once_a_ledger_would_close(cluster, wait):
+    await create(cluster, compaction_dirty_percent=50, max_ledger_age_ms=5 * MINUTE_MS)
+    await publish(cluster, *(f"key{number}=1" for number in range(8)), "key0=2")
+
+    async def count_after(minutes: int) -> int:
+        wait(minutes)
+        await settle(cluster)
+        return len(await read_all(cluster))
+
+    assert [await count_after(4), await count_after(1)] == [9, 8]
+    await publish(cluster, "key1=2")
+    assert await count_after(5) == 9  # a ninth is dirty
+    await publish(cluster, *(f"key2={number}" for number in range(20)))
+    assert await count_after(0) == 8
