@@ -159,6 +159,13 @@ async def join(
         return "only Kafka refuses a member that replaces all its protocols"
     instance = old.instance if old else member if is_static else None
     new = Member(old.id if old and not (restarts and instance) else "", instance)
+    if (
+        old
+        and not new.id
+        and protocols
+        and _metadata(session, topics) != old.join.protocols[0].metadata
+    ):
+        return "only Magnetar rebalances if a static member restarts with other topics"
     new.is_leader = bool(old and old.is_leader)
     offered = [messages.GroupProtocol(name, _metadata(session, topics)) for name in protocols]
     new.join = messages.JoinGroupRequest(

@@ -192,6 +192,8 @@ async def read_all(session, topic, partition, offset, committed, max_bytes=1 << 
             offset = max(offset, end)
     if result.error:
         return {"error": code_name(result.error)}
+    # Kafka's stays at the start of an open transaction that was deleted.
+    result.last_stable_offset = max(result.last_stable_offset, result.start_offset)
     ends = ("start_offset", "last_stable_offset", "high_watermark")
     return {x: markers.counted(topic, partition, getattr(result, x)) for x in ends} | {
         "records": found
@@ -243,11 +245,11 @@ async def list_offset(session, topic, time, partition=0, committed=False, versio
     result.offset = counted
     is_append_time = session.started_ms < result.timestamp_ms <= session.server.now_ms()
     found_ms = _time(session, result.timestamp_ms, is_append_time)
-    seen = session.seen(result, "index", "timestamp_ms") | {"time": found_ms}
     is_search = time == "max" or time not in SPECIAL_TIMES
     start = markers.counted(topic, partition, await offset_at(session, topic, partition, -2))
-    if is_search and 0 <= result.offset < start:
+    if 0 <= result.offset < start:
         return {"error": "a deleted record"}
+    seen = session.seen(result, "index", "timestamp_ms") | {"time": found_ms}
     return {"trimmed": seen} if is_search and start > 0 else seen
 
 

@@ -45,21 +45,23 @@ async def _settle(session, producer: str) -> None:
         "producer": chance.choice((_producer(chance), "idempotent")),
         "timeout_ms": chance.usually(TIMEOUT_MS, 0, -1, 900_001),
         "resumes": (resumes := chance.rarely(0.3)),
-        "stale": chance.rarely(),
+        "repeats": resumes and chance.rarely(0.3),
         "version": chance.version(record_messages.InitProducerIdRequest, 3 * resumes),
     },
     1.5,
 )
 async def init_producer(
-    session, producer, timeout_ms=TIMEOUT_MS, resumes=False, stale=False, version=None
+    session, producer, timeout_ms=TIMEOUT_MS, resumes=False, repeats=False, version=None
 ):
-    name, *known = _named(session, producer, stale)
+    name, *known = _named(session, producer, False)
     producers, is_transactional = session.state(Producers), producer in TRANSACTIONAL_IDS
     resumed = known if resumes and producer in producers else (-1, -1)
     request = record_messages.InitProducerIdRequest(
         name if is_transactional else None, timeout_ms, *resumed
     )
-    response = await session.call(request, version)
+    was_open = is_transactional and await _state(session, producer) == "Ongoing"
+    for _ in range(1 + (repeats and not was_open)):
+        response = await session.call(request, version)
     if not response.error:
         producers[producer] = Producer(response.producer_id, response.producer_epoch)
         session.labels[response.producer_id] = producer
