@@ -345,7 +345,9 @@ def _changed(changes: Sequence[wire.ConfigChange], policies: TopicPolicies) -> C
             result.pop(one.name, None)
         elif one.operation in (APPEND, SUBTRACT) and is_list:
             old, new = items_of(configs.all_configs(policies)[one.name]), items_of(one.value or "")
-            kept = old + new if one.operation == APPEND else [x for x in old if x not in new]
+            kept = (
+                old + (new or [""]) if one.operation == APPEND else [x for x in old if x not in new]
+            )
             result[one.name] = ",".join(kept)
         else:
             raise Refusal(

@@ -12,6 +12,10 @@ from tests.differential.kafka.steps.registry import action
 STATIC_LEAVE, LEAVE = -2, -1
 
 
+class Assignors(dict[str, str]):
+    """The first assignor that a member of each group has named."""
+
+
 async def _describe(session, group):
     return (await session.ask(messages.ConsumerGroupDescribeRequest([session.name(group)]))).groups[
         0
@@ -82,6 +86,8 @@ async def subscribe(session, group, member, topics, assignor=None, is_static=Fal
     members = session.state(Members)[group]
     if any(one.join for one in members.values()):
         return "the group has the other protocol"
+    if assignor in ("range", "uniform"):  # a tie between the two has an arbitrary winner
+        assignor = session.state(Assignors).setdefault(group, assignor)
     known = members.get(member) or Member(
         session.name(f"id of {member}"), member if is_static else None, 0
     )

@@ -105,7 +105,7 @@ async def produce_as(session, producer, topic, records, partition=0, mistake=Non
     is_transactional = producer in TRANSACTIONAL_IDS
     if is_transactional and mistake != "not added":
         seen["added"] = await add_partitions(session, producer, [key])
-    sequence = known.sequences.get(key, 0) + 5 * (mistake == "skips")
+    sequence = known.sequences.get(key, 0) + 5 * (mistake == "skips" and key in known.sequences)
     header = {"producer_id": producer_id, "producer_epoch": epoch, "base_sequence": sequence}
     batch = encoded(session, records, attributes=TRANSACTIONAL * is_transactional, **header)
     is_repeated = mistake == "repeats" and key in known.last_batches
