@@ -11,7 +11,9 @@ from broker.api.requests import ChecksumMismatch
 from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.errors import Code
 from magnetar.entry import WireProtocol, encode_foreign, kafka
+from magnetar.entry.compression import ExpandsTooFar
 from magnetar.errors import InvalidFrame, MessageTooLarge
+from tenants.policies import INT64_MAX
 
 NO_TIMESTAMP: Final = -1
 
@@ -65,7 +67,10 @@ def check_records(
     check_size(len(batch), rules)
     if crc32c(batch[kafka.CHECKED_FROM :]) != header.checksum:
         raise ChecksumMismatch("a batch was damaged in transit; send it again")
-    content = kafka.decompressed(batch, header)
+    try:
+        content = kafka.decompressed(batch, header)
+    except ExpandsTooFar as error:  # with this code, Java's producer splits the batch
+        raise MessageTooLarge(f"{error}; send smaller batches") from None
     latest_ms, has_keys = kafka.summary_of(content, header)
     if (limit := rules.max_decompressed_bytes) is not None and len(content) > limit:
         _check_decompressed(content, header, limit)
@@ -76,12 +81,15 @@ def check_records(
                 _check_time(time_ms, rules, now_ms)
     if rules.needs_keys and not has_keys:
         raise InvalidFrame("a record has no key; a compacted topic needs one in every record")
+    attributes, stored = header.attributes, batch
     if rules.has_append_times:
-        attributes = header.attributes | kafka.LOG_APPEND_TIME
-        stamped = header._replace(attributes=attributes, max_timestamp_ms=now_ms)
-        replaced = kafka.encode(stamped, batch[kafka.HEADER.size :])
-        return Inbound(replaced, header.records, now_ms, content)
-    return Inbound(batch, header.records, min(max(0, latest_ms), kafka.MAX_TIMESTAMP_MS), content)
+        attributes, latest_ms = attributes | kafka.LOG_APPEND_TIME, now_ms
+    # Sarama leaves the highest timestamp unset. A sum beyond 64 bits cannot be stored.
+    is_stale = latest_ms != header.max_timestamp_ms and abs(latest_ms) <= INT64_MAX
+    if is_stale or attributes != header.attributes:
+        stamped = header._replace(attributes=attributes, max_timestamp_ms=latest_ms)
+        stored = memoryview(kafka.encode(stamped, batch[kafka.HEADER.size :]))
+    return Inbound(stored, header.records, min(max(0, latest_ms), kafka.MAX_TIMESTAMP_MS), content)
 
 
 def check_size(size_bytes: int, rules: ProduceRules) -> None:

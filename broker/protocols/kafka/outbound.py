@@ -36,7 +36,7 @@ def batch_of(fetched: Fetched, has_append_times: bool = False) -> Sequence[bytes
     if not fetched.entry.present:
         return (marker_at(offsets[-1], fetched.entry.append_time_ms),)
     view, indexes = fetched.messages()
-    times_ms = [min(max(view.timestamp_ms(at), 0), kafka.MAX_TIMESTAMP_MS) for at in indexes]
+    times_ms = [min(max(view.timestamp_ms(at), -1), kafka.MAX_TIMESTAMP_MS) for at in indexes]
     base_ms = times_ms[0]
     records = [
         _record(view, index, time_ms - base_ms)

@@ -140,9 +140,10 @@ class Rewrite:
         async with aclosing(self._run_entries(old)) as entries:
             async for entry in entries:
                 left_bytes -= len(entry.encode())
+                from_ms = entry.retained_from_ms(expiry.max_ahead_ms, expiry.deleted_below)
                 if entry.end_ordinal > expiry.needed_from or not (
                     entry.end_ordinal <= expiry.deleted_below
-                    or entry.retained_from_ms(expiry.max_ahead_ms) <= expiry.until_ms
+                    or from_ms <= expiry.until_ms
                     or left_bytes >= expiry.kept_bytes
                 ):
                     break

@@ -9,7 +9,8 @@ from broker.topic.compaction.key_table import ABSENT, KeyTable
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.cut_entry import cut_entry
 from broker.topic.log.stored_entry import StoredEntry
-from magnetar.entry import Attribute, Flag, indexes_of
+from magnetar.entry import Attribute, EntryView, Flag, indexes_of, parse_header, parse_prefix
+from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.errors import InvalidFrame, MessageTooLarge, NotSupported
 
 MESSAGES_PER_KEY: Final = 16
@@ -167,4 +168,15 @@ def _reduced(entry: StoredEntry, kept: int) -> tuple[bytes, int]:
         return entry.body, entry.picked
     if len(body) > len(entry.body):  # it lost the compression of another protocol
         return entry.body, entry.picked
+    if picked and _changes_timestamps(entry, body):
+        return entry.body, entry.picked
     return body, int.from_bytes(picked, "little")
+
+
+def _changes_timestamps(entry: StoredEntry, body: bytes) -> bool:
+    """Return whether a message without a timestamp would get the highest one of its batch."""
+    batch = parse_prefix(entry.body)[1]
+    if not max_timestamp_ms(batch, parse_header(batch)):
+        return False
+    view = EntryView(parse_prefix(body)[1], verify=False)
+    return not all(map(view.event_time_ms, range(view.count)))

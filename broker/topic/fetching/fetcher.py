@@ -309,13 +309,17 @@ def _cached(log: ReadableLog, after: Position, max_bytes: int) -> list[StoredEnt
     return entries
 
 
+def _time_of(view: EntryView, index: int) -> int:
+    return max(view.timestamp_ms(index), 0)  # as in the index
+
+
 def _first_from(fetched: Fetched, offset: int, time_ms: int) -> tuple[int, int] | None:
     whole = fetched.whole_batch()
     if whole and (max_ms := max_timestamp_ms(*whole)) is not None and max_ms < time_ms:
         return None
     (view, indexes), first = fetched.messages(), fetched.entry.first_ordinal
     for index in indexes:
-        if first + index >= offset and (found_ms := view.timestamp_ms(index)) >= time_ms:
+        if first + index >= offset and (found_ms := _time_of(view, index)) >= time_ms:
             return first + index, found_ms
     return None
 
@@ -327,4 +331,4 @@ def _max_time_from(fetched: Fetched, offset: int) -> int | None:
     if not fetched.entry.present:
         return None
     view, indexes = fetched.messages()
-    return max((view.timestamp_ms(at) for at in indexes if first + at >= offset), default=None)
+    return max((_time_of(view, at) for at in indexes if first + at >= offset), default=None)

@@ -77,14 +77,18 @@ class StoredEntry:
             return PickedView(batch, self.picked.to_bytes((self.count + 7) // 8, "little"))
         return EntryView(batch, verify=False)
 
-    def retained_from_ms(self, max_ahead_ms: int) -> int:
-        """Return the append time, or a later timestamp that the producer chose, within a limit."""
-        time_ms = 0
-        if max_ahead_ms and self.picked:
-            time_ms = max(map(self.view().timestamp_ms, indexes_of(self.present)), default=0)
-        elif max_ahead_ms:
-            batch = parse_prefix(self.body)[1]
-            time_ms = max_timestamp_ms(batch, parse_header(batch)) or 0
+    def retained_from_ms(self, max_ahead_ms: int, deleted_below: int) -> int:
+        """Return the append time, or a later timestamp that the producer chose, within a limit.
+
+        Messages below the ordinal `deleted_below` do not count.
+        """
+        if not max_ahead_ms:
+            return self.append_time_ms
+        batch, deleted = parse_prefix(self.body)[1], max(deleted_below - self.first_ordinal, 0)
+        time_ms = max_timestamp_ms(batch, parse_header(batch)) or 0
+        if self.picked or (deleted and time_ms > self.append_time_ms):
+            indexes = (at for at in indexes_of(self.present) if at >= deleted)
+            time_ms = max(map(self.view().timestamp_ms, indexes), default=0)
         return min(max(time_ms, self.append_time_ms), self.append_time_ms + max_ahead_ms)
 
     @property

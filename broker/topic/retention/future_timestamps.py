@@ -15,17 +15,21 @@ READ_ENTRIES, READ_BYTES = 2_000, 1 << 20
 class FutureTimestamps:
     """Searches one topic's expired ledgers. The index of timestamps skips most of their entries."""
 
-    __slots__ = ("_ledger_id", "_log", "_until_ms", "found_ms")
+    __slots__ = ("_ledger_id", "_log", "_rules", "_until_ms", "found_ms")
 
     def __init__(self, log: TopicLog) -> None:
         self._log = log
         self._ledger_id, self._until_ms = -1, 0
+        self._rules = (0, 0)
+        """The limit and the start offset with which that ledger was found."""
         self.found_ms = 0
         """The time from which the retention of the message that was last found counts."""
 
     async def first_after(self, last: LedgerInfo, until_ms: int, max_ahead_ms: int) -> int | None:
         """Return the id of the first ledger up to `last` that has a message after `until_ms`."""
         log, offsets = self._log, self._log.offsets
+        if (rules := (max_ahead_ms, offsets.start)) != self._rules:
+            self._rules, self._ledger_id, self.found_ms = rules, -1, 0
         if not offsets.is_indexed or offsets.latest_ms <= until_ms:
             return None
         is_stored = self._ledger_id >= log.managed.first_position.ledger_id
@@ -37,9 +41,9 @@ class FutureTimestamps:
                 for entry in entries:
                     if entry.ledger_id > last.ledger_id:
                         return None
-                    if (time_ms := entry.retained_from_ms(max_ahead_ms)) > until_ms:
+                    if (time_ms := entry.retained_from_ms(*rules)) > until_ms:
                         self._ledger_id, self._until_ms = entry.ledger_id, until_ms
-                        self.found_ms = time_ms
+                        self._rules, self.found_ms = rules, time_ms
                         return entry.ledger_id
                 after = entries[-1].position
                 await yield_to_loop()

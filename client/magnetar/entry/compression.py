@@ -126,17 +126,27 @@ def snappy_block(stored: memoryview, uncompressed_bytes: int) -> bytes:
 # --- data whose size is not known before it is decompressed
 
 
+class ExpandsTooFar(InvalidFrame):
+    """The data has more than `MAX_UNCOMPRESSED_BYTES` once it is decompressed."""
+
+
+def _too_large() -> ExpandsTooFar:
+    return ExpandsTooFar(
+        f"the batch is too large: it has more than {MAX_UNCOMPRESSED_BYTES:,} bytes before"
+        " compression"
+    )
+
+
 def _whole(content: bytes, is_complete: bool) -> bytes:
-    if not is_complete or len(content) > MAX_UNCOMPRESSED_BYTES:
+    if len(content) > MAX_UNCOMPRESSED_BYTES:
+        raise _too_large()
+    if not is_complete:
         raise _incomplete()
     return content
 
 
 def _incomplete() -> InvalidFrame:
-    return InvalidFrame(
-        "cannot decompress the payload section: it is cut off, or has more than"
-        f" {MAX_UNCOMPRESSED_BYTES:,} bytes"
-    )
+    return InvalidFrame("cannot decompress the payload section: it is cut off or malformed")
 
 
 def gzip_stream(stored: memoryview) -> bytes:
@@ -169,7 +179,7 @@ def zstd_stream(stored: memoryview) -> bytes:
                 return b"".join(parts)
     except zstandard.ZstdError as error:
         raise InvalidFrame(f"cannot decompress the payload section: {error}") from error
-    raise _incomplete()
+    raise _too_large()
 
 
 def snappy_stream(stored: memoryview) -> bytes:
@@ -185,7 +195,7 @@ def snappy_stream(stored: memoryview) -> bytes:
     cramjam = _library("cramjam")
     try:
         if sum(map(cramjam.snappy.decompress_raw_len, blocks)) > MAX_UNCOMPRESSED_BYTES:
-            raise _incomplete()
+            raise _too_large()
         return b"".join(map(cramjam.snappy.decompress_raw, blocks))
     except cramjam.DecompressionError as error:
         raise InvalidFrame(f"cannot decompress the payload section: {error}") from error

@@ -38,6 +38,14 @@ def max_timestamp_ms(buffer: Buffer, header: EntryHeader) -> int | None:
     return header.publish_time_ms if is_kafka else None
 
 
+def timestamps_ms(buffer: Buffer, header: EntryHeader) -> list[int]:
+    """Return the timestamps of a batch whose producer chose them, or else an empty list."""
+    if (batch := kafka_part(buffer, header)) is None:
+        return []
+    own = kafka.header_of(batch)
+    return [one[0] for one in kafka.records_of(kafka.decompressed(batch, own), own)]
+
+
 def columns_of_foreign(buffer: Buffer, header: EntryHeader) -> bytes:
     """Return an uncompressed batch with the messages of a foreign one. Raises InvalidFrame."""
     protocol, batch = foreign_part(buffer, header)

@@ -12,7 +12,7 @@ from typing import Any
 from crc32c import crc32c
 
 from magnetar.entry.compression import decompress
-from magnetar.entry.foreign import columns_of_foreign
+from magnetar.entry.foreign import columns_of_foreign, timestamps_ms
 from magnetar.entry.header import Buffer, EntryHeader, check, check_columns, parse_header
 from magnetar.entry.headers import Header, parse_headers
 from magnetar.entry.layout import (
@@ -58,7 +58,9 @@ class EntryView:
 
     __slots__ = (
         "_buffer",
+        "_chosen_ms",
         "_columns",
+        "_given",
         "_offsets",
         "_payload",
         "_size",
@@ -74,6 +76,8 @@ class EntryView:
         """Whether the view reads a conversion of the given batch."""
         if self.header.flags & Flag.FOREIGN:
             with suppress(InvalidFrame):  # raised again when a payload is read
+                self._given = self._buffer, self.header
+                self._chosen_ms: Sequence[int] | None = None
                 self._buffer = memoryview(columns_of_foreign(self._buffer, self.header))
                 self.header, self.converted = parse_header(self._buffer), True
         self._starts: dict[int, int] | None = None
@@ -149,9 +153,17 @@ class EntryView:
         return self._number_or_zero(Flag.EVENT_TIMES, index)
 
     def timestamp_ms(self, index: int) -> int:
-        """Return a message's event time, or else its publish time."""
+        """Return a message's event time, or else its publish time.
+
+        A record in a Kafka producer's batch has its own timestamp, even if that is 0 or negative.
+        """
         if time_ms := self.event_time_ms(index):
             return time_ms
+        if self.converted:
+            if self._chosen_ms is None:
+                self._chosen_ms = timestamps_ms(*self._given)
+            if self._chosen_ms:
+                return self._chosen_ms[self._place(index)]
         is_copy = self.header.flags & Flag.PROVENANCE
         return self.origin(index).publish_time_ms if is_copy else self.header.publish_time_ms
 

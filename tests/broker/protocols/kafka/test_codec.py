@@ -22,7 +22,7 @@ from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.messages import records
 from broker.protocols.kafka.messages.cluster import MetadataRequest, WantedTopic
 from magnetar.entry import MAX_UNCOMPRESSED_BYTES, kafka
-from magnetar.errors import InvalidFrame
+from magnetar.errors import InvalidFrame, MessageTooLarge
 from magnetar.sending.kafka_hashes import murmur2
 from tests.broker.protocols.kafka import fuzz
 from tests.sim.kafka import wire
@@ -125,7 +125,7 @@ def test_a_batch_that_decompresses_to_too_much_is_refused(code, compress):
         wire.batch(bytes(MAX_UNCOMPRESSED_BYTES), compress=compress, attributes=code)
     )
 
-    with pytest.raises(InvalidFrame, match="more than 67,108,864 bytes"):
+    with pytest.raises(MessageTooLarge, match="more than 67,108,864 bytes"):
         check_records(large, check_header(large), ProduceRules(), 0)
 
 

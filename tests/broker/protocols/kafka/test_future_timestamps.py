@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from broker.protocols.kafka.messages import topics
+from tenants.timestamps import max_ahead_ms
 from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 
 MINUTE_MS = 60_000
 PARTITION = "f-partition-0"
+MAX_AHEAD = "message.timestamp.after.max.ms"
 EXPIRING = {"retention.ms": str(MINUTE_MS), "segment.ms": "1000"}
 
 
@@ -68,3 +71,40 @@ async def test_the_size_limit_deletes_it_all_the_same(node, raw, sdk, start_afte
     await produce(node, raw, sdk, {b"a": 30}, {b"b": 30})
 
     assert await start_after(2) == 1
+
+
+async def limit_to(raw, topic, minutes: int) -> None:
+    change = topics.ConfigChange(MAX_AHEAD, 0, str(minutes * MINUTE_MS))
+    request = topics.IncrementalAlterConfigsRequest([topics.ConfigChanges(2, "f", [change])])
+    assert not (await raw.call(request)).resources[0].error
+    await until(lambda: max_ahead_ms(topic.policies) == minutes * MINUTE_MS)
+
+
+@pytest.mark.parametrize("remedy", ["lower the limit", "delete the record"])
+async def test_a_wrong_timestamp_stops_counting_without_a_reload(
+    node, raw, sdk, loaded, start_after, remedy
+):
+    await raw.create("f", configs=EXPIRING | {MAX_AHEAD: str(600 * MINUTE_MS)})
+    now_ms = node.broker.clock.wall_ms()
+    await raw.produce("f", wire.batch((now_ms + 300 * MINUTE_MS, None, b"wrong", ())))
+    await produce(node, raw, sdk, {b"a": 0}, {b"b": 0})
+    assert await start_after(10) == 0
+
+    if remedy == "lower the limit":
+        await limit_to(raw, loaded(PARTITION), 5)
+    else:
+        await raw.trim("f", 1)
+    await loaded(PARTITION).retention.apply()
+
+    assert (await raw.offset("f", -2)).offset == 3
+
+
+async def test_a_wrong_timestamp_that_is_deleted_does_not_keep_the_rest_of_its_batch(
+    node, raw, sdk, start_after
+):
+    await raw.create("f", configs=EXPIRING)
+    await produce(node, raw, sdk, {b"wrong": 30, b"a": 0}, {b"b": 0})
+
+    await raw.trim("f", 1)
+
+    assert await start_after(10) == 3

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from kafka.record import MemoryRecords
 
 from broker.protocols.kafka.codec import NOT_PROVIDED
 from broker.protocols.kafka.errors import Code
@@ -63,6 +64,23 @@ async def test_the_highest_timestamp_is_not_that_of_a_replaced_record(raw, sdk, 
     await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
 
     assert await highest(raw, "c") == (1, TIME_MS + 5)
+
+
+@pytest.mark.parametrize("time_ms", [0, -1])
+async def test_a_record_without_a_timestamp_does_not_get_that_of_its_batch(
+    raw, sdk, loaded, time_ms
+):
+    await raw.create("c", 1, {"cleanup.policy": "compact"})
+    keyed = (time_ms, b"a"), (5, b"b"), (9, b"b")
+    await raw.produce("c", batch(*((*one, bytes(500), ()) for one in keyed)))
+    assert (await highest(raw, "c"), (await raw.offset("c", 3)).offset) == ((2, 9), 1)
+
+    await sdk.admin.topics.compact("c")
+    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+
+    assert (await highest(raw, "c"), (await raw.offset("c", 3)).offset) == ((2, 9), 2)
+    fetched = MemoryRecords(bytes((await raw.fetch("c")).records)).next_batch()
+    assert [one.timestamp for one in fetched] == [time_ms, 9]
 
 
 async def test_the_highest_timestamp_is_not_that_of_an_expired_record(raw, sdk, loaded):

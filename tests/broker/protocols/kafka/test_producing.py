@@ -63,6 +63,30 @@ async def test_an_invalid_batch_is_refused_and_takes_no_offset(raw, content, cod
     assert (await raw.produce("t", batch(b"next"))).base_offset == 0
 
 
+@pytest.mark.parametrize("stated_ms", [-1, 7, 99])
+async def test_a_batch_gets_the_highest_timestamp_of_its_records(raw, stated_ms):
+    timed = [(time_ms, None, b"a", ()) for time_ms in (5, 9, 7)]
+
+    await raw.produce("t", batch(*timed, max_timestamp_ms=stated_ms))
+
+    assert (await raw.fetch("t")).records == batch(*timed)
+
+
+@pytest.mark.parametrize(("code", "compress"), [one for one in COMPRESSIONS if one[0]])
+async def test_a_batch_that_expands_too_far_gets_the_code_that_splits_it(
+    raw, monkeypatch, code, compress
+):
+    monkeypatch.setattr("magnetar.entry.compression.MAX_UNCOMPRESSED_BYTES", 2 << 20)
+    values = [bytes(800_000)] * 3
+
+    refused = await raw.produce("t", batch(*values, compress=compress, attributes=code))
+
+    assert refused.error == Code.MESSAGE_TOO_LARGE
+    assert not (
+        await raw.produce("t", batch(*values[1:], compress=compress, attributes=code))
+    ).error
+
+
 async def test_producing_creates_no_topic_and_no_partition(raw, sdk):
     assert (await raw.produce("other", batch(b"a"))).error == Code.UNKNOWN_TOPIC_OR_PARTITION
     assert (await raw.produce("t", batch(b"a"), 1)).error == Code.UNKNOWN_TOPIC_OR_PARTITION
