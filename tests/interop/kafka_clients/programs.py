@@ -18,6 +18,7 @@ FRANZ_GO: Final = BUILT / "kgo.test"
 KAFKA_PYTHON: Final = BUILT / "kafka_python-3.0.13"
 PYTHON_PACKAGES: Final = BUILT / "python"
 MIRROR_VERSION: Final = "4.3.2"
+FLINK_VERSION: Final = "2.2.1"
 
 
 def tool_jars() -> str:
@@ -40,6 +41,16 @@ def connect_jars() -> str:
     return download(f"connect-runtime-{kafka.VERSION}", *artifacts)
 
 
+def flink_jars() -> str:
+    parts = ("clients", "streaming-java", "connector-base")
+    return download(
+        f"flink-{FLINK_VERSION}",
+        *(f"org.apache.flink:flink-{one}:{FLINK_VERSION}" for one in parts),
+        "org.apache.flink:flink-connector-kafka:5.0.0-2.2",
+        "org.slf4j:slf4j-simple:1.7.36",
+    )
+
+
 def mirror_jars() -> str:
     return download(
         f"connect-mirror-{MIRROR_VERSION}",
@@ -53,6 +64,7 @@ def download_all() -> None:
     tool_jars()
     streams_jars()
     connect_jars()
+    flink_jars()
     mirror_jars()
     kafka.download_server()
     if (BUILT / "complete").exists():

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Consumer
 from confluent_kafka.admin import NewTopic
 
-from bench.peers.servers import start_server
 from bench.peers.servers.java import java
 from tests.broker.access.conftest import made
 from tests.broker.protocols.kafka.test_acls import call, config
 from tests.broker.protocols.kafka.test_security import SALES, node, password
-from tests.interop.kafka_clients.programs import streams_jars, tool_jars
-from tests.interop.kafka_clients.test_streams import Words
+from tests.interop.kafka_clients.failures import Traffic
+from tests.interop.kafka_clients.programs import tool_jars
+from tests.interop.kafka_clients.test_streams import lines, start_streams
 
 __all__ = ["made", "node"]
 
@@ -52,14 +51,9 @@ async def test_streams_runs_with_the_acls_that_the_tool_creates(node, tmp_path):
         ):
             acls(f"--add --allow-principal User:streams {rights}")
         with ExitStack() as stack:
-            reading = config(node, "boss", group_id="check", auto_offset_reset="earliest")
-            consumer = stack.enter_context(closing(Consumer(reading)))
-            consumer.subscribe(["counts"])
-            command = java(tmp_path, streams_jars(), "256m", "-XX:TieredStopAtLevel=1")
-            command += [str(Path(__file__).with_name("WordCount.java")), servers]
-            command += [str(tmp_path / "state"), login(tmp_path, "streams")]
-            application = start_server(stack, tmp_path / "streams.log", command)
-            Words(config(node, "boss"), consumer).wait_for_progress(application)
+            log, settings = tmp_path / "streams.log", login(tmp_path, "streams")
+            application = start_streams(stack, log, "WordCount.java", servers, settings)
+            Traffic(stack, config(node, "boss"), lines(), "counts").wait_for_progress(application)
         acls("--remove --force --topic counts")
         listed = acls("--list")
         assert "name=word-count, patternType=PREFIXED" in listed and "name=counts" not in listed

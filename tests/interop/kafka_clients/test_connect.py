@@ -1,4 +1,4 @@
-"""A distributed worker of Kafka Connect runs with the ACLs that Kafka's docs give it."""
+"""Distributed Kafka Connect runs with the ACLs of Kafka's docs, and survives failures."""
 
 from __future__ import annotations
 
@@ -7,19 +7,23 @@ import json
 import signal
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
-from bench.peers.servers import start_server
+from bench.peers.servers import start_server, write_properties
 from bench.peers.servers.java import java
+from broker.features.groups.coordinator import topic_of
 from demo.ports import LOOPBACK, free_port
+from demo.processes import Child
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
 from tests.broker.protocols.kafka.test_acls import acl, call
 from tests.broker.protocols.kafka.test_security import SALES, node
+from tests.interop.kafka_clients.failures import Brokers
 from tests.interop.kafka_clients.programs import connect_jars
 from tests.interop.kafka_clients.test_scram import MODULE
 
@@ -39,96 +43,157 @@ EXACTLY_ONCE_RIGHTS = [
     for one in ("connect-cluster-workers", "workers-source-0")
     for x in ("WRITE", "DESCRIBE")
 ]
+EXACTLY_ONCE = {"exactly.once.source.support": "enabled"}
 
 
-def worker_command(folder: Path, servers: str, port: int, exactly_once: bool) -> list[str]:
-    """Compile the connectors, and write the worker's settings."""
-    source = Path(__file__).with_name("Numbers.java")
-    subprocess.run(["javac", "-cp", connect_jars(), "-d", folder / "classes", source], check=True)
-    (services := folder / "classes" / "META-INF" / "services").mkdir(parents=True)
-    for kind in ("Source", "Sink"):
-        (services / f"{PACKAGE}.{kind.lower()}.{kind}Connector").write_text(f"Numbers${kind}\n")
-    login = {
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "SCRAM-SHA-512",
-        "sasl.jaas.config": f'{MODULE} required username="{SALES}/connect" password="sesame";',
-    }
-    settings = {
-        "bootstrap.servers": servers,
-        "group.id": "workers",
-        "listeners": f"http://{LOOPBACK}:{port}",
-        "plugin.discovery": "service_load",
-        "offset.flush.interval.ms": 500,
-        "scheduled.rebalance.max.delay.ms": 0,
-        "consumer.isolation.level": "read_committed",
-        "exactly.once.source.support": "enabled" if exactly_once else "disabled",
-        **{f"{x}.converter": f"{PACKAGE}.storage.StringConverter" for x in ("key", "value")},
-        **{f"{one}.storage.topic": f"connect-{one}" for one in STORAGES},
-        **{x + k: v for x in ("", "producer.", "consumer.", "admin.") for k, v in login.items()},
-    }
-    (file := folder / "worker.properties").write_text(
-        "".join(f"{key}={value}\n" for key, value in settings.items())
-    )
-    command = java(folder, f"{connect_jars()}:{folder}/classes", "256m", "-XX:TieredStopAtLevel=1")
-    return [*command, f"{PACKAGE}.cli.ConnectDistributed", str(file)]
+class Connect:
+    """Workers that run the connectors of Numbers.java, until the stack closes."""
 
+    def __init__(self, stack: ExitStack, folder: Path, servers: str, settings: dict) -> None:
+        self._stack, self._folder, self._output = stack, folder, folder / "output"
+        self._output.touch()
+        source, classes = Path(__file__).with_name("Numbers.java"), folder / "classes"
+        subprocess.run(["javac", "-cp", connect_jars(), "-d", classes, source], check=True)
+        (services := classes / "META-INF" / "services").mkdir(parents=True)
+        for kind in ("Source", "Sink"):
+            (services / f"{PACKAGE}.{kind.lower()}.{kind}Connector").write_text(f"Numbers${kind}\n")
+        self._command = java(
+            folder, f"{connect_jars()}:{classes}", "256m", "-XX:TieredStopAtLevel=1"
+        )
+        self._settings = settings | {
+            "bootstrap.servers": servers,
+            "group.id": "workers",
+            "plugin.discovery": "service_load",
+            "offset.flush.interval.ms": 500,
+            "scheduled.rebalance.max.delay.ms": 0,
+            "consumer.isolation.level": "read_committed",
+            "consumer.session.timeout.ms": 15_000,
+            **{f"{x}.converter": f"{PACKAGE}.storage.StringConverter" for x in ("key", "value")},
+            **{f"{one}.storage.topic": f"connect-{one}" for one in STORAGES},
+        }
+        self.workers: dict[str, Child] = {}
+        """The workers that should be running, by id."""
 
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("exactly_once", [False, True])
-async def test_a_source_and_a_sink_run_and_resume(node, tmp_path, exactly_once):
-    port, output = free_port(), tmp_path / "output"
-    output.touch()
-    connectors = {
-        "source": {
-            "connector.class": "Numbers$Source",
-            "topic": "numbers",
-            "topic.creation.default.partitions": "1",
-            "topic.creation.default.replication.factor": "-1",
-        },
-        "sink": {"connector.class": "Numbers$Sink", "topics": "numbers", "file": str(output)},
-    }
+    def start_worker(self) -> str:
+        """Return the new worker's id, which is its address."""
+        worker_id = f"{LOOPBACK}:{(port := free_port())}"
+        settings = self._settings | {"listeners": f"http://{worker_id}"}
+        file = write_properties(self._folder / f"worker-{port}.properties", settings)
+        command = [*self._command, f"{PACKAGE}.cli.ConnectDistributed", str(file)]
+        log = self._folder / f"worker-{port}.log"
+        self.workers[worker_id] = start_server(self._stack, log, command)
+        return worker_id
 
-    def rest(path: str, body: dict | None = None):
-        """Return the response, or None while the worker is not ready."""
-        url = f"http://{LOOPBACK}:{port}/connectors/{path}"
+    def rest(self, path: str, body: dict | None = None):
+        """Return the first worker's response, or None while it is not ready."""
+        url = f"http://{next(iter(self.workers))}/connectors/{path}"
         content, headers = body and json.dumps(body).encode(), {"Content-Type": "application/json"}
         request = Request(url, content, headers, method="PUT" if body else "GET")
         with suppress(OSError), urlopen(request, timeout=30) as response:
             return json.load(response)
 
-    def until(worker, condition) -> None:
+    def until(self, condition) -> None:
         deadline_s = time.monotonic() + WAIT_S
         while not condition():
-            assert time.monotonic() < deadline_s, worker.log_end(6_000)
-            assert worker.alive or condition(), worker.log_end(6_000)
+            is_alive = all(one.alive for one in self.workers.values())
+            assert is_alive and time.monotonic() < deadline_s, "\n".join(
+                one.log_end(6_000) for one in self.workers.values()
+            )
             time.sleep(0.2)
 
-    def numbers() -> list[int]:
-        return [*map(int, output.read_text().split("\n")[:-1])]
+    def create_connectors(self) -> None:
+        source = {
+            "connector.class": "Numbers$Source",
+            "topic": "numbers",
+            "topic.creation.default.partitions": "1",
+            "topic.creation.default.replication.factor": "-1",
+        }
+        sink = {"connector.class": "Numbers$Sink", "topics": "numbers", "file": str(self._output)}
+        self.until(lambda: self.rest("source/config", source))
+        self.until(lambda: self.rest("sink/config", sink))
+        self.until(lambda: len(self.numbers()) > 40)
+        self.until(lambda: (self.rest("source/offsets") or {}).get("offsets"))
 
-    def work() -> None:
-        command = worker_command(tmp_path, str(node.kafka_address), port, exactly_once)
+    def numbers(self) -> list[int]:
+        """Return what the sink has written."""
+        return [*map(int, self._output.read_text().split("\n")[:-1])]
+
+    def wait_for_progress(self) -> None:
+        before = max(self.numbers())
+        self.until(lambda: max(self.numbers()) > before + 100)
+        for name in ("source", "sink"):
+            self.until(lambda x=name: self.task_of(x)["state"] == "RUNNING")
+
+    def task_of(self, connector: str) -> dict:
+        [task] = self.rest(f"{connector}/status")["tasks"]
+        assert task["state"] != "FAILED", task["trace"]
+        return task
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("exactly_once", [False, True])
+async def test_a_source_and_a_sink_run_and_resume(node, tmp_path, exactly_once):
+    login = {
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.jaas.config": f'{MODULE} required username="{SALES}/connect" password="sesame";',
+    }
+    clients = ("", "producer.", "consumer.", "admin.")
+    settings = {one + key: value for one in clients for key, value in login.items()}
+    settings |= EXACTLY_ONCE if exactly_once else {}
+
+    def work() -> list[int]:
         with ExitStack() as stack:
-            worker = start_server(stack, tmp_path / "first.log", command)
-            for name, settings in connectors.items():
-                until(worker, lambda x=name, y=settings: rest(f"{x}/config", y))
-            until(worker, lambda: len(numbers()) > 40)
-            until(worker, lambda: (rest("source/offsets") or {}).get("offsets"))
-            worker.signal(signal.SIGTERM)
-            until(worker, lambda: not worker.alive)
-            before = max(numbers())
-            worker = start_server(stack, tmp_path / "second.log", command)
-            until(worker, lambda: max(numbers()) > before + 100)
-            for name in connectors:
-                assert [one["state"] for one in rest(f"{name}/status")["tasks"]] == ["RUNNING"]
+            connect = Connect(stack, tmp_path, str(node.kafka_address), settings)
+            first = connect.start_worker()
+            connect.create_connectors()
+            (worker := connect.workers.pop(first)).signal(signal.SIGTERM)
+            worker.process.wait(WAIT_S)
+            connect.start_worker()
+            connect.wait_for_progress()
+            return connect.numbers()
 
     async with client(node, "boss") as boss:
         await boss.admin.users.create("connect", "sesame", tenant="shop")
     rights = RIGHTS + EXACTLY_ONCE_RIGHTS * exactly_once
     await call(node, "boss", "create_acls", [acl("connect", *one) for one in rights])
 
-    await asyncio.to_thread(work)
+    found = await asyncio.to_thread(work)
 
-    found = numbers()
     assert {*found} == {*range(1, max(found) + 1)}
     assert found.count(1) == 1, "the source or the sink lost its offset"
+
+
+def committed_numbers(brokers: Brokers, last: int) -> list[int]:
+    """Return the source's committed records, at least up to `last`."""
+    found = []
+    with closing(Consumer(brokers.settings | {"group.id": "check"})) as consumer:
+        consumer.assign([TopicPartition("numbers", 0, 0)])
+        deadline_s = time.monotonic() + WAIT_S
+        while last not in found and time.monotonic() < deadline_s:
+            found += [int(x.value()) for x in consumer.consume(1_000, 0.2) if not x.error()]
+    return found
+
+
+@pytest.mark.timeout(1_200)
+def test_a_source_is_exact_although_owners_coordinators_and_its_worker_die(tmp_path):
+    with ExitStack() as stack:
+        brokers = Brokers(stack, tmp_path)
+        connect = Connect(stack, tmp_path, brokers.servers, EXACTLY_ONCE)
+        for _ in range(2):
+            connect.start_worker()
+        connect.create_connectors()
+
+        for topic in ("numbers-partition-0", brokers.transaction_topic(), topic_of("workers")):
+            brokers.kill_owner(topic, connect.wait_for_progress)
+        written = connect.numbers()
+        assert written == [*range(1, len(written) + 1)]
+
+        connect.workers.pop(connect.task_of("source")["worker_id"]).kill()
+        connect.wait_for_progress()
+
+        written = connect.numbers()  # a sink repeats records if its worker is killed
+        stored = committed_numbers(brokers, last := max(written))
+        print(f"{len(stored)} numbers committed, {len(written)} written up to {last}")
+        assert stored == [*range(1, max(len(stored), last) + 1)]
+        assert {*written} == {*range(1, last + 1)}

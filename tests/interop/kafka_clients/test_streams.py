@@ -1,118 +1,120 @@
-"""Kafka Streams with `exactly_once_v2` counts each word once, whatever is killed."""
+"""Kafka Streams with `exactly_once_v2` gives each result once, whatever is killed."""
 
 from __future__ import annotations
 
+import shutil
 import time
 from collections import Counter, defaultdict
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 from random import Random
 
 import pytest
-from confluent_kafka import Consumer, Producer
-from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
-from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.groups.coordinator import topic_of
-from demo.cluster import ProcessCluster
-from magnetar import sync
+from demo.processes import Child
+from tests.interop.kafka_clients.failures import Brokers, Input, Traffic
 from tests.interop.kafka_clients.programs import streams_jars
-from tests.zookeeper_server import ZooKeeperServer
 
-WAIT_S = 180
 WORDS = [f"word{number}" for number in range(30)]
+WINDOW_MS = 10_000
+"""As in Stores.java."""
 
 
-class Words:
-    """Writes lines, and reads the committed counts."""
+def start_streams(stack: ExitStack, log: Path, program: str, servers: str, *more: str) -> Child:
+    command = java(log.parent, streams_jars(), "256m", "-XX:TieredStopAtLevel=1")
+    command += [str(Path(__file__).with_name(program)), servers, str(log.parent / "state"), *more]
+    return start_server(stack, log, command)
 
-    def __init__(self, settings: dict, consumer: Consumer) -> None:
-        self._producer = Producer(settings | {"enable.idempotence": True})
-        self._consumer, self._random = consumer, Random(1)
-        self.sent, self.counts, self.errors = Counter(), defaultdict(list), set()
 
-    @property
-    def results(self) -> int:
-        return sum(map(len, self.counts.values()))
+def lines() -> Iterator[Input]:
+    """Yield the input of WordCount.java."""
+    random, counts = Random(1), Counter()
+    while True:
+        results = []
+        for word in (line := random.choices(WORDS, k=5)):
+            counts[word] += 1
+            results.append((word, str(counts[word])))
+        yield {"topic": "lines", "value": " ".join(line)}, results
 
-    def _delivered(self, error, _message) -> None:
-        self.errors.add(error)
 
-    def run_until(self, condition, application, *, writes: bool = True) -> None:
-        deadline_s = time.monotonic() + WAIT_S
-        while not condition():
-            assert time.monotonic() < deadline_s and application.alive, application.log_end(6_000)
-            if writes:
-                self.sent.update(line := self._random.choices(WORDS, k=5))
-                self._producer.produce("lines", " ".join(line), on_delivery=self._delivered)
-            self._producer.poll(0)
-            for one in self._consumer.consume(1_000, 0.02):
-                if not one.error():
-                    self.counts[one.key().decode()].append(int(one.value()))
-
-    def wait_for_progress(self, application) -> None:
-        wanted = self.sent.total() + 500
-        self.run_until(lambda: self.results >= wanted, application)
+def events() -> Iterator[Input]:
+    """Yield the input of Stores.java. Its times have no order, so its results need old state."""
+    random, counts, versions = Random(1), Counter(), defaultdict(dict)
+    now_ms = time.time_ns() // 1_000_000
+    for value in map(str, count()):
+        key, time_ms = random.choice(WORDS), now_ms - random.randrange(6 * WINDOW_MS)
+        window = f"{key}@{time_ms - time_ms % WINDOW_MS}"
+        counts[window] += 1
+        valid_from_ms = max((x for x in versions[key] if x <= time_ms), default=None)
+        results = [(window, str(counts[window])), (key, versions[key].get(valid_from_ms, "none"))]
+        versions[key][time_ms] = value
+        yield {"topic": "events", "key": key, "value": value, "timestamp": time_ms}, results
 
 
 @pytest.mark.timeout(1_200)
 def test_a_word_count_is_exact_although_owners_coordinators_and_the_application_die(tmp_path):
     with ExitStack() as stack:
-        zookeeper = ZooKeeperServer(tmp_path / "zookeeper")
-        zookeeper.start()
-        stack.callback(zookeeper.kill)
-        options = {"metadata_url": f"zk://{zookeeper.address}/a", "brokers": 3, "kafka": True}
-        cluster = stack.enter_context(ProcessCluster(tmp_path / "cluster", **options))
-        admin = stack.enter_context(sync.Client(cluster.service_url)).admin
-        settings = {"bootstrap.servers": cluster.kafka_servers, "log_level": 0}
-        kafka_admin = AdminClient(settings)
-        for created in kafka_admin.create_topics(
-            [NewTopic(x, 3) for x in ("lines", "counts")]
-        ).values():
-            created.result(WAIT_S)
-        reading = {"group.id": "check", "auto.offset.reset": "earliest"}
-        consumer = stack.enter_context(closing(Consumer(settings | reading)))
-        consumer.subscribe(["counts"])
-        words = Words(settings, consumer)
+        brokers = Brokers(stack, tmp_path)
+        brokers.create("lines", "counts")
+        traffic = Traffic(stack, brokers.settings, lines(), "counts")
+        has_open_results = brokers.watch_transactions("counts")
 
-        def start(number: int):
-            command = java(tmp_path, streams_jars(), "256m", "-XX:TieredStopAtLevel=1")
-            source = Path(__file__).with_name("WordCount.java")
-            command += [str(source), cluster.kafka_servers, str(tmp_path / "state")]
-            return start_server(stack, tmp_path / f"streams-{number}.log", command)
+        def start(number: int) -> Child:
+            log = tmp_path / f"streams-{number}.log"
+            return start_streams(stack, log, "WordCount.java", brokers.servers)
 
-        def transactions() -> str:
-            names = [
-                one.name.rsplit("/", 1)[1]
-                for one in admin.topics.list("public/default", include_internal=True).topics
-            ]
-            return next(one for one in names if one in TRANSACTION_TOPICS)
+        def progress() -> None:
+            traffic.wait_for_progress(application)
 
-        def has_open_results() -> bool:
-            [waiting] = admin.topics.stats("counts").subscriptions
-            return any(one.reason == "open_transaction" for one in waiting.blocked)
-
-        admin.subscriptions.create("counts", "watch")
         application = start(0)
-        words.wait_for_progress(application)
-        targets = [transactions, lambda: "counts-partition-0", lambda: topic_of("word-count")]
-        for number, target in enumerate(targets, 1):
-            cluster.kill(owner := admin.topics.stats(target()).owner)
-            words.wait_for_progress(application)
-            cluster.restart(owner)
-            words.wait_for_progress(application)
-            words.run_until(has_open_results, application)
+        progress()
+        topics = brokers.transaction_topic(), "counts-partition-0", topic_of("word-count")
+        for number, topic in enumerate(topics, 1):
+            brokers.kill_owner(topic, progress)
+            progress()
+            traffic.run_until(has_open_results, application)
             application.kill()
             application = start(number)
-            words.wait_for_progress(application)
+            progress()
 
-        words.run_until(lambda: words.results >= words.sent.total(), application, writes=False)
-        idle = iter(range(100))
-        words.run_until(lambda: next(idle, None) is None, application, writes=False)
+        traffic.check(application)
 
-        stored = admin.topics.stats("counts").messages
-        print(f"{words.sent.total()} words, {words.results} results, {stored} stored")
-        assert words.errors == {None}
-        assert words.counts == {word: [*range(1, n + 1)] for word, n in words.sent.items()}
+
+@pytest.mark.timeout(1_200)
+def test_windowed_and_versioned_stores_are_restored_after_compaction_and_a_takeover(tmp_path):
+    with ExitStack() as stack:
+        brokers = Brokers(stack, tmp_path)
+        brokers.create("events", "results", partitions=2)
+        traffic = Traffic(stack, brokers.settings, events(), "results")
+        has_open_results = brokers.watch_transactions("results")
+
+        def start(number: int) -> Child:
+            log = tmp_path / f"streams-{number}.log"
+            return start_streams(stack, log, "Stores.java", brokers.servers)
+
+        def progress() -> None:
+            traffic.wait_for_progress(application)
+
+        def is_compacted(topic: str) -> bool:
+            return brokers.admin.topics.stats(topic).compaction.status == "SUCCESS"
+
+        application = start(0)
+        progress()
+        changelogs = [f"stores-{one}-changelog" for one in ("windows", "versions")]
+        for number, changelog in enumerate(changelogs, 1):
+            for one in changelogs:
+                brokers.admin.topics.compact(one)
+            traffic.run_until(lambda: all(map(is_compacted, changelogs)), application)
+            brokers.kill_owner(f"{changelog}-partition-0", progress)
+            traffic.run_until(has_open_results, application)
+            application.kill()
+            shutil.rmtree(tmp_path / "state")
+            application = start(number)
+            progress()
+
+        traffic.check(application)
