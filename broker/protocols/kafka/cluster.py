@@ -134,7 +134,8 @@ class Cluster:
             results = []
         page, following = _page(found, cursor, min(max(request.max_partitions, 1), MAX_PAGE))
         if following is not None:
-            results = [one for one in results if (one.name or "") < following.name]
+            refused = Code.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
+            results = [x for x in results if x.error == refused or (x.name or "") < following.name]
         results += await self._described(page)
         await self._add_operations(results)
         topics = [

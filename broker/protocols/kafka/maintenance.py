@@ -84,8 +84,7 @@ class Maintenance:
             wire.TopicResults(one.name, [wire.PartitionResult(x.index) for x in one.partitions])
             for one in request.topics
         ]
-        response = wire.AlterPartitionReassignmentsResponse(0, request.may_change_factor)
-        response.topics, done = topics, 0
+        response, done = wire.AlterPartitionReassignmentsResponse(topics=topics), 0
         try:
             async with client.context.administration.request(
                 client.principal, *on_cluster(client, ALTER), audit=None
@@ -93,6 +92,7 @@ class Maintenance:
                 for wanted, results in zip(request.topics, topics, strict=True):
                     await self._reassign(api, wanted, results, request.may_change_factor)
                     done += 1
+            response.may_change_factor = request.may_change_factor
         except FAILURES as error:
             response.error, response.message = _fail_all(topics[done:], error)
         return response

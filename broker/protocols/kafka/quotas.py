@@ -25,11 +25,6 @@ LIMITS: Final = {
 USER, CLIENT_ID, IP = _ENTITY_TYPES = ("user", "client-id", "ip")
 EXACT, DEFAULT, ANY = range(3)
 _DEFAULT_USER: Final = [wire.Entity(USER, None)]
-_OTHER_QUOTAS: Final = (
-    "request_percentage",
-    "controller_mutation_rate",
-    "connection_creation_rate",
-)
 
 
 class Quotas:
@@ -129,7 +124,7 @@ def _changed_limits(entry: wire.QuotaChanges) -> dict[str, int]:
     for one in entry.changes:
         if one.key in LIMITS and entry.entity == _DEFAULT_USER:
             changes[LIMITS[one.key]] = 0 if one.removes else _rate(one)
-        elif not (one.removes and one.key in (*LIMITS, *_OTHER_QUOTAS)):
+        elif not one.removes:
             raise _invalid(
                 f"the quota {quoted(one.key)} is not supported for this entity; set"
                 f" {' or '.join(LIMITS)} for the default user, which limits all clients of the"

@@ -10,5 +10,7 @@
 - `commits`: the offsets of groups.
 - `transactions`: producer ids and transactions.
 - `access`: ACLs and SCRAM credentials.
+- `inspection`: describes the cluster, pages of partitions, producers and log directories.
+- `reassignments`, `quotas`: change replicas and client quotas.
 - `cluster`: the other admin calls.
 """
