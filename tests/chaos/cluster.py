@@ -64,6 +64,8 @@ class Node(Protocol):
     port: int
     """The client port. ZooKeeper must respond to `srvr` on it."""
     http_port: int
+    kafka_port: int
+    """The port of Kafka's clients, which brokers open in runs with two sites. Needs HOOKS."""
     data: Path
     """A bookie's data folder, where the runner can change it."""
 

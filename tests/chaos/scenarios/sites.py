@@ -17,6 +17,7 @@ from tests.chaos.site import Site
 from tests.chaos.waiting import LIMIT_S, require
 from tests.chaos.workload.history import Kind, payload_of
 from tests.chaos.workload.replication import is_replicated
+from tests.chaos.workload.roaming_group import RoamingGroup
 
 OUTAGE_S: Final = 30.0
 LONG_OUTAGE_S: Final = 600.0
@@ -29,25 +30,50 @@ async def lose_site_for_long(site: Site) -> None:
 
 
 async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
-    """A site dies, a subscription continues at the other, and then the link between them flaps."""
+    """A site dies, a subscription and a Kafka group move to the other, and then the link flaps."""
     [peer] = site.peers
     topic = f"roaming-{time.monotonic_ns()}"
     await _acknowledge_even_messages(site, topic)
-    async with killed(site, *site.cluster.nodes):
-        back_s = time.monotonic() + outage_s
-        await _consume_odd_messages(peer, topic)
-        while time.monotonic() < back_s:
-            await peer.workload.progress()
-        await peer.observe("the lag shows the outage", partial(_lags, outage_s))
-    for _ in range(5):
-        async with _cut_inbound(*site.random.sample([site, peer], 2)):
-            await asyncio.sleep(site.random.uniform(2, 6))
-        await asyncio.sleep(site.random.uniform(0.5, 3))
+    group = RoamingGroup(f"{topic}-kafka")
+    await group.create(site)
+    await group.until_committed(peer, 0)
+    async with AsyncExitStack() as at_site, AsyncExitStack() as at_peer:
+        await at_site.enter_async_context(group.consuming(site))
+        await at_site.enter_async_context(group.producing(site))
+        async with group.producing(peer):
+            await group.until_committed(peer, MESSAGES)
+            async with killed(site, *site.cluster.nodes):
+                back_s = time.monotonic() + outage_s
+                await at_site.aclose()
+                read = len(group.received)
+                await at_peer.enter_async_context(group.consuming(peer))
+                await _consume_odd_messages(peer, topic)
+                while time.monotonic() < back_s:
+                    await peer.workload.progress()
+                await peer.observe("the lag shows the outage", partial(_lags, outage_s))
+            await _flap(site, peer)
+            await group.until_all_received()
+            require(group.repeats <= read - MESSAGES, f"{group.repeats} of {read} were repeated")
+            await at_peer.aclose()
+            await group.until_committed(site, await group.committed(peer))
+    async with group.consuming(site):
+        await group.until_all_received()
+    print(
+        f"[Kafka group: {len(group.confirmed)} confirmed, all received, {group.repeats} repeated]",
+        end=" ",
+    )
 
     async def is_consumed(admin: Admin) -> bool:
         return not (await admin.subscriptions.stats(topic, "roaming")).backlog_messages
 
     await site.observe("the acknowledgements of the other site arrive", is_consumed)
+
+
+async def _flap(site: Site, peer: Site) -> None:
+    for _ in range(5):
+        async with _cut_inbound(*site.random.sample([site, peer], 2)):
+            await asyncio.sleep(site.random.uniform(2, 6))
+        await asyncio.sleep(site.random.uniform(0.5, 3))
 
 
 async def _subscribe(client: Client, topic: str) -> Consumer:

@@ -43,8 +43,10 @@ class LocalCluster:
         self._node_type, self._folder = node_type, folder
         self._created: Counter[Role] = Counter()
         self._metadata = ""
+        self._serves_kafka = False
 
     async def start(self, layout: Layout) -> None:
+        self._serves_kafka = layout.sites > 1
         await self._start_zookeepers(layout.zookeepers)
         status, output = await self.tool("cluster", "init")
         require(status == 0, f"magnetar cluster init: {output}")
@@ -101,6 +103,9 @@ class LocalCluster:
         ]
         if role is Role.BOOKIE:
             node.arguments.append(f"--data={node.data}")
+        elif self._serves_kafka:
+            node.kafka_port = free_port()
+            node.arguments.append(f"--kafka-port={node.kafka_port}")
         await node.start()
         return node
 

@@ -49,6 +49,7 @@ class LocalNode:
     def __init__(self, name: str, role: Role, folder: Path) -> None:
         self.name, self.role = name, role
         self.host, self.port, self.http_port = LOOPBACK, free_port(), free_port()
+        self.kafka_port = 0
         self.folder = folder / name
         self.data = self.folder / "data"
         self.data.mkdir(parents=True)
