@@ -1,4 +1,4 @@
-"""Compacted topics, users and ACLs at a site of this tree and a real one of release 0.3.0."""
+"""Compacted topics, groups, users and ACLs at a site of this tree and one of release 0.3.0."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.kafka.raw import connected
+from tests.sim.kafka import wire
 
 pytestmark = pytest.mark.slow
 NAMESPACE = "public/default"
@@ -29,7 +32,12 @@ with magnetar.sync.Client(sys.argv[1]) as client:
 
 
 @pytest.fixture
-def urls(tmp_path):
+def kafka_ports():
+    return {"old": free_port(), "new": free_port()}
+
+
+@pytest.fixture
+def urls(tmp_path, kafka_ports):
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     older = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
@@ -38,7 +46,7 @@ def urls(tmp_path):
         for name, more in (("old", older), ("new", {})):
             port = free_port()
             command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
-            command.append(f"--http-port={free_port()}")
+            command += f"--http-port={free_port()}", f"--kafka-port={kafka_ports[name]}"
             child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
             stack.callback(stop, [child])
             child.wait_until_ready(READY)
@@ -84,6 +92,32 @@ async def test_a_failover_says_that_values_may_be_missing(urls, source, target, 
         assert f"{target} may lack compacted values" in gap
         async with await standby.create_table_view("prices") as prices:
             assert dict(prices) == {"apple": b"1"}
+
+
+async def test_a_failover_says_that_the_older_site_lacks_the_offsets_of_groups(urls, kafka_ports):
+    async with (
+        Client(urls["new"]) as new,
+        Client(urls["old"]) as old,
+        connected(Address(LOOPBACK, kafka_ports["new"])) as raw,
+    ):
+        await join({"new": new, "old": old}, urls, "new")
+        await new.admin.policies.set({"replicate_subscriptions": True}, namespace=NAMESPACE)
+        await new.admin.topics.create("t")
+        await raw.produce("t", wire.batch(b"a", b"b"))
+        assert not await raw.commit("g", "t", 1)
+
+        async def is_reported() -> bool:
+            return any(
+                "groups" in x.waiting for x in (await new.admin.topics.stats("t")).replication
+            )
+
+        await eventually(is_reported)
+
+        [gap] = (await fail_over(new, "old")).gaps
+
+        assert "the offsets of consumer groups are not replicated" in gap
+        stats = await old.admin.topics.stats("t")
+        assert (stats.messages, stats.subscriptions) == (2, ())
 
 
 async def test_a_failover_says_that_the_older_site_lacks_users_and_acls(urls):
