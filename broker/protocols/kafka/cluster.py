@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -132,9 +132,14 @@ class Cluster:
         else:
             found = [one for one in await client.describe_all() if one.name.local >= cursor.name]
             results = []
-        page, following = _page(found, cursor, min(max(request.max_partitions, 1), MAX_PAGE))
+        refused = Code.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
+        failed = dict.fromkeys((x.name or "" for x in results if x.error != refused), None)
+        page, following = _page(
+            failed | {one.name.local: one for one in found},
+            cursor,
+            min(max(request.max_partitions, 1), MAX_PAGE),
+        )
         if following is not None:
-            refused = Code.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
             results = [x for x in results if x.error == refused or (x.name or "") < following.name]
         results += await self._described(page)
         await self._add_operations(results)
@@ -240,15 +245,20 @@ class Cluster:
 
 
 def _page(
-    topics: Iterable[TopicDescription], cursor: wire.Cursor, max_partitions: int
+    topics: Mapping[str, TopicDescription | None], cursor: wire.Cursor, max_partitions: int
 ) -> tuple[dict[TopicDescription, range], wire.Cursor | None]:
-    """Return the partitions that follow a cursor, and the cursor of the next page."""
+    """Return the partitions that follow a cursor, and the cursor of the next page.
+
+    A topic that could not be described is None.
+    """
     page: dict[TopicDescription, range] = {}
-    for topic in sorted(topics, key=lambda one: one.name.local):
-        name = topic.name.local
+    for name in sorted(topics):
+        if not max_partitions:
+            return page, wire.Cursor(name, 0)
+        if (topic := topics[name]) is None:
+            continue
         indexes = topic.indexes[cursor.index if name == cursor.name else 0 :]
-        if max_partitions:
-            page[topic] = indexes[:max_partitions]
+        page[topic] = indexes[:max_partitions]
         if len(indexes) > max_partitions:
             return page, wire.Cursor(name, indexes[max_partitions])
         max_partitions -= len(indexes)

@@ -14,8 +14,9 @@ from tests.differential.kafka.steps.registry import TOPICS, action
 RESOURCES = {"topic": 2, "broker": 4, "logger": 8, "metrics": 16, "group": 32, "odd": 3}
 
 
-@action(lambda x: {"operation": x.choice(("describe", "describe_configs", "alter"))}, 0.5)
+@action(lambda chance: {"operation": chance.choice(("describe", "describe_configs"))}, 0.5)
 async def create_cluster_acl(session, operation):
+    """Seeds omit `alter`, with which the user could create ACLs only in Kafka."""
     resource = KINDS["cluster"], "kafka-cluster", PATTERNS["literal"]
     entry = f"User:{session.name(USER)}", "*", OPERATIONS[operation], PERMISSIONS["allow"]
     request = acls.CreateAclsRequest([acls.NewAcl(*resource, *entry)])
