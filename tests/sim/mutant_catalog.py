@@ -1376,6 +1376,27 @@ CATALOG: tuple[Mutant, ...] = (
         workload="groups",
     ),
     _mutant(
+        "kafka_share_acceptance_confirmed_early",
+        "K13: an acknowledgement is confirmed before it is durable",
+        (
+            "broker/features/groups/share_consumer.py",
+            "self.session.acknowledge(some, None, write.set_result)",
+            "self.session.acknowledge(some, None, lambda _: None)\n"
+            "            write.set_result(None)",
+        ),
+        workload="share_groups",
+    ),
+    _mutant(
+        "kafka_share_ended_lock_drops",
+        "K13: a record is acknowledged when its lock ends",
+        (
+            "broker/features/groups/share_consumer.py",
+            "self._release(ended, LOCK_ENDED)",
+            "self._acknowledge(ended)",
+        ),
+        workload="share_groups",
+    ),
+    _mutant(
         "txn_participant_not_stored",
         "X1: the next coordinator does not know a participant, and commits without it",
         (

@@ -31,6 +31,7 @@ WORKLOADS = (
     "compaction",
     "pulsar",
     "kafka",
+    "share_groups",
     "transactions",
     "queues",
     "mqtt",

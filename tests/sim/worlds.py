@@ -6,6 +6,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
 from tests.sim.half_messages.world import HalfMessageWorld
+from tests.sim.kafka.share_world import ShareWorld
 from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
 from tests.sim.mqtt.world import MqttWorld
@@ -36,6 +37,8 @@ def build(
         return CompactionWorld(seed, keep_trace)
     if workload == "pulsar" or (workload is None and seed % 30 == 13):
         return PulsarWorld(seed, keep_trace)
+    if workload == "share_groups" or (workload is None and seed % 60 == 47):
+        return ShareWorld(seed, keep_trace)
     if workload == "kafka" or (workload is None and seed % 30 == 17):
         return KafkaWorld(seed, keep_trace)
     if workload == "transactions" or (workload is None and seed % 30 in (20, 23)):

@@ -74,12 +74,18 @@ def partitions_in(response: shares.ShareFetchResponse) -> list[shares.AcquiredPa
     return [one for topic in response.topics for one in topic.partitions]
 
 
-def acquired_in(partition: shares.AcquiredPartition) -> dict[int, tuple[bytes | None, int]]:
-    """Return the value and the delivery count of each acquired offset. A gap raises KeyError."""
+def values_in(partition: shares.AcquiredPartition) -> dict[int, bytes | None]:
+    """Return the values by offset, also of the records that are not acquired."""
     values, batches = {}, MemoryRecords(bytes(partition.records or b""))
     while (batch := batches.next_batch()) is not None:
         assert batch.validate_crc()
-        values |= {one.offset: one.value for one in batch}
+        values |= {} if batch.is_control_batch else {one.offset: one.value for one in batch}
+    return values
+
+
+def acquired_in(partition: shares.AcquiredPartition) -> dict[int, tuple[bytes | None, int]]:
+    """Return the value and the delivery count of each acquired offset. A gap raises KeyError."""
+    values = values_in(partition)
     return {
         at: (values[at], one.deliveries)
         for one in partition.acquired
