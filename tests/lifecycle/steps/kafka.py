@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 from broker.protocols.kafka.errors import Code
@@ -18,12 +19,23 @@ from magnetar.murmur3 import murmur3_32
 from magnetar.topic import TopicName
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS
 from tests.broker.protocols.kafka.raw import RawClient, connected
-from tests.lifecycle.model import Topic, colour_of
+from tests.lifecycle.checks import check_dead_letters
+from tests.lifecycle.model import BY_PATTERN, Options, Subscription, Topic, colour_of
 from tests.lifecycle.sites import KEY, Site
-from tests.lifecycle.steps.registry import open_topics, step, topics
-from tests.lifecycle.verdict import MANUAL, Violation, attempts, eventually, require, until
+from tests.lifecycle.steps.registry import open_subscriptions, open_topics, step, topics
+from tests.lifecycle.verdict import (
+    LOST,
+    MANUAL,
+    Violation,
+    attempts,
+    eventually,
+    listed,
+    require,
+    until,
+)
 from tests.lifecycle.world import PRODUCER, World, full
 from tests.sim.kafka import wire
+from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember, acquired_in, partitions_in
 
 RETRIABLE = (
     Code.UNKNOWN_TOPIC_OR_PARTITION,
@@ -32,6 +44,7 @@ RETRIABLE = (
     Code.NOT_COORDINATOR,
     Code.COORDINATOR_NOT_AVAILABLE,
 )
+DELIVERY_LIMIT = 5
 
 
 async def _at_leader(
@@ -169,3 +182,66 @@ async def move_kafka_group(world: World, topic: Topic) -> None:
         return all(one.name != group for listed in found for one in listed)
 
     await until(is_deleted, f"both sites have deleted a group of {name}")
+
+
+@step(4, lambda world: [one for one in open_subscriptions(world) if one.name != BY_PATTERN])
+async def consume_with_share_group(world: World, subscription: Subscription) -> None:
+    """Replace the workers, acquire all that is owed, and accept or release it."""
+    topic, group = subscription.topic, subscription.name
+    await world.leave(world.workers_of(subscription))
+    await world.leave([await world.join(topic, group, Options())])
+    await world.publish(topic, 10)
+    name, missing = TopicName.parse(full(topic)), set()
+    user, password = f"{name.tenant}/{name.namespace}/{group}", f"token:{KEY.sign({'sub': group})}"
+
+    async def consume(member: ShareMember) -> None:
+        for one in partitions_in(await member.fetch(50)):
+            numbers = {at: int(value) for at, (value, _) in acquired_in(one).items()}
+            wrong = world.uncommitted.intersection(numbers.values())
+            require(not wrong, MANUAL, f"{subscription} got {listed(wrong)}, which are uncommitted")
+            missing.difference_update(numbers.values())
+            held[member, one.index] |= numbers
+
+    async with AsyncExitStack() as stack:
+        members, held = [], defaultdict(dict)
+        for address in world.active.kafka_addresses:
+            client = await stack.enter_async_context(connected(address))
+            await client.log_in(user, password)
+            members.append(ShareMember(client.call, "member", group))
+        joined = await _at_any(members, lambda one: one.heartbeat(name.local))
+        for one in members:
+            one.topic_id, one.indexes = joined.topic_id, joined.indexes
+        failures = world.model.failures
+        subscription.owed = {n for n in subscription.owed if failures[group, n] < DELIVERY_LIMIT}
+        missing |= subscription.owed
+
+        async def has_all() -> None:
+            for one in members:
+                await consume(one)
+            missing.difference_update(await check_dead_letters(world, subscription))
+            require(not missing, LOST, f"the share group {subscription} lacks {listed(missing)}")
+
+        await eventually(has_all)
+        for (member, index), numbers in held.items():
+            # A record is released at most once, so that it stays below the delivery limit.
+            released = {n for n in numbers.values() if n % 3 == 0 and not failures[group, n]}
+            outcomes = {at: RELEASE if n in released else ACCEPT for at, n in numbers.items()}
+            failures.update((group, n) for n in released)
+            subscription.owed -= {*numbers.values()} - released
+            if outcomes and (error := await member.acknowledge(outcomes, index)):
+                raise Violation(MANUAL, f"an acknowledgement of {subscription} got error {error}")
+        await _at_any([joined], ShareMember.leave)
+        for one in members:
+            await one.close_session()
+    world.note(f"{sum(map(len, held.values()))} records")
+
+
+async def _at_any(
+    members: list[ShareMember], call: Callable[[ShareMember], Awaitable]
+) -> ShareMember:
+    """Return the member whose broker is the coordinator, after a call of it has succeeded."""
+    async for _ in attempts():
+        for one in members:
+            if not (result := await call(one)).error:
+                return one
+    raise Violation(MANUAL, f"no broker coordinates the share group: {result}")
