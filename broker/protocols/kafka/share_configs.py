@@ -131,7 +131,7 @@ async def describe_group_configs(
     result.configs = [
         wire.DescribedConfig(
             name,
-            value,
+            _normalized(value, types.get(name, INT)),
             source=SET_FOR_GROUP if name in record.configs else DEFAULT,
             config_type=types.get(name, INT),
         )
@@ -164,6 +164,12 @@ async def alter_group_configs(
     except FAILURES as error:
         result.error, result.message = _described(error)
     return result
+
+
+def _normalized(value: str, config_type: int) -> str:
+    if config_type == INT:
+        return str(int(value))
+    return value.lower() if config_type == BOOLEAN else value
 
 
 def _described(error: Exception) -> tuple[Code, str]:

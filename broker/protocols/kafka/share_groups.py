@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from broker.access.rules import CONSUME
 from broker.api.refusal import Refusal
 from broker.features.groups.api import (
     JOINING,
@@ -58,6 +59,8 @@ class ShareGroups:
         """Let a member join, stay or leave, and return its assignment unless it knows that."""
         client, group = self._client, request.group
         try:
+            resource = client.namespace.with_group(group)
+            await client.broker.permit(client.principal, CONSUME, resource)  # first, as in Kafka
             _check(request)
             members = await self._shares.members(client.principal, client.namespace, group)
             await self._check_topics(request.topics or ())

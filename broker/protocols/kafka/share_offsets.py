@@ -92,7 +92,8 @@ class ShareOffsets:
             for one in used.values():
                 await check_unused(client, group, one.name)
             with client.audited(f"change the offsets of share group {group!r:.300}"):
-                await subscribe(client, record, used, used)
+                if used:
+                    await subscribe(client, record, used, used)
                 for one in used.values():  # an administrator may have deleted its subscription
                     await create_subscription(client, record, one)
                 positions = await self._positions(group, used, given)

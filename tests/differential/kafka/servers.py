@@ -22,6 +22,7 @@ SHORT_TIMERS = {
     "group.coordinator.append.linger.ms": 0,
     "group.initial.rebalance.delay.ms": 0,
     "group.consumer.assignment.interval.ms": 0,
+    "group.share.assignment.interval.ms": 0,
     "log.cleaner.backoff.ms": 500,
     "log.initial.task.delay.ms": 0,
     "log.retention.check.interval.ms": 500,
@@ -29,6 +30,8 @@ SHORT_TIMERS = {
 }
 OUR_DEFAULTS = {
     "group.min.session.timeout.ms": 1_000,
+    "group.share.max.record.lock.duration.ms": 3_600_000,
+    "group.share.max.session.timeout.ms": 1_800_000,
     "log.message.timestamp.after.max.ms": (1 << 63) - 1,
     "message.max.bytes": 5_242_752,
 }

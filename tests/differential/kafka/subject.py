@@ -23,6 +23,7 @@ from tests.differential.kafka.steps import (  # noqa: F401 (they register their 
     quotas,
     reassignments,
     records,
+    shares,
     topics,
     transactions,
 )
@@ -38,8 +39,8 @@ SUPERUSER_ONLY = {"try_values", "let_transaction_time_out"}
 
 def _chosen(chance: Chance, weights: dict[str, float]) -> Step:
     names = [name for name, one in ACTIONS.items() if one.area in weights]
-    shares = [ACTIONS[name].weight * weights[ACTIONS[name].area] for name in names]
-    return step_of(chance.choices(names, shares)[0], chance)
+    odds = [ACTIONS[name].weight * weights[ACTIONS[name].area] for name in names]
+    return step_of(chance.choices(names, odds)[0], chance)
 
 
 def _producers() -> list[Step]:

@@ -7,6 +7,7 @@
 - `records`: writes, reads and deletes records.
 - `cleanup`: waits for retention and compaction.
 - `groups`, `consumers`: members of the classic protocol, and of the protocol `consumer`.
+- `shares`: the members, records, offsets and configs of share groups.
 - `commits`: the offsets of groups.
 - `transactions`: producer ids and transactions.
 - `access`: ACLs and SCRAM credentials.
