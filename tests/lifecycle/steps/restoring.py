@@ -123,6 +123,20 @@ async def _check_before_loss(world: World) -> None:
     if world.standby:
         await check_standby(world)
         await until_settings_agree(world)  # or the site could have the only copy of a grant
+        for log in logs(world):
+            await _forget_unshared_compaction(world, log)
+
+
+async def _forget_unshared_compaction(world: World, log: Log) -> None:
+    """Expect no values to be kept for a requested compaction that a site has not heard of yet."""
+    for site in world.sites if log.compacted_partitions else ():
+        stats = await site.admin.topics.stats(full(log))
+        for index, part in enumerate(stats.partitions or (stats,)):
+            state = part.compaction
+            known = state and (state.messages or state.uncompacted_bytes)
+            if index in log.compacted_partitions and not known:
+                world.note(f"{site} has not compacted {part.topic} yet")
+                log.compacted_partitions.remove(index)
 
 
 async def _put_back(world: World, site: Site, backup: Backup) -> None:
