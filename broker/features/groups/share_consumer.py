@@ -27,6 +27,7 @@ from ledger.position import Position
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from tenants.policies import TopicPolicies
 
 LOCK_ENDED: Final = "not acknowledged before its lock ended"
 
@@ -192,6 +193,10 @@ class ShareConsumer:
         self._set_timer()
 
     # --- fetching
+
+    @property
+    def policies(self) -> TopicPolicies:
+        return self._topic.policies
 
     @property
     def has_locks(self) -> bool:

@@ -16,6 +16,7 @@ from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups
 from broker.features.groups.share_members import ShareMembers
+from broker.topic.state.cursor import Cursor
 from broker.topic.state.subscription_name import check_name
 from broker.topic.topic import Topic
 from magnetar.errors import InvalidArgument, NotSupported, TopicNotFound
@@ -178,7 +179,11 @@ class ShareRequests:
             return SharePosition()
         if offset is not None:
             await subscription.seek_ordinal(min(max(offset, start), log.end_ordinal))
-        return SharePosition(subscription.cursor.floor, subscription.backlog_messages)
+        # The subscription passes deleted records only at a member's next fetch.
+        cursor = Cursor(max(subscription.cursor.floor, log.offsets.start), log.gaps)
+        cursor.add_chunks(subscription.cursor.chunks())
+        behind = log.messages_between(cursor.floor, log.end_ordinal)
+        return SharePosition(cursor.floor, max(behind - cursor.acknowledged_above_floor, 0))
 
 
 async def needs_compacted(topic: Topic, group: str) -> bool:

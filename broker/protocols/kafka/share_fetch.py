@@ -20,6 +20,7 @@ from broker.features.groups.share_consumer import (
 )
 from broker.features.groups.share_requests import needs_compacted
 from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.configs import produce_rules
 from broker.protocols.kafka.errors import (
     FAILURES,
     SHARE_RECORDS,
@@ -374,9 +375,10 @@ def _fill(
     """Put the batches and the locked offsets into a result, and return the number of records."""
     parts: list[bytes | memoryview] = []
     locked: list[tuple[int, int]] = []
+    has_append_times = produce_rules(consumer.policies).has_append_times
     for one in acquired:
         try:
-            parts += batch_of(Fetched(one.entry))
+            parts += batch_of(Fetched(one.entry), has_append_times)
         except InvalidFrame as error:
             consumer.postpone(one)
             result.error, result.message = described(error, SHARE_RECORDS)

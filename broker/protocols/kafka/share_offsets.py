@@ -128,7 +128,7 @@ class ShareOffsets:
             topics = await client.existing(one for one in names if one not in refused)
             used = {x for x, one in topics.items() if record.topics.get(x) == one.created_ms}
             with client.audited(f"delete offsets of share group {group!r:.300}"):
-                await unsubscribe(client, group, sorted(topics.keys() & record.topics))
+                await unsubscribe(client, group, sorted(used))
         except FAILURES as error:
             return wire.DeleteOffsetsResponse(0, *described(error, SHARE_GROUPS))
         results = [

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
+from kafka.record import MemoryRecords
 
 from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups
@@ -35,6 +36,7 @@ from tests.sim.kafka.share_member import (
 from tests.sim.kafka.wire import batch
 
 WAIT_MS = 20_000
+LOG_APPEND_TIME = 1
 EARLIEST = {"share.auto.offset.reset": "earliest"}
 
 
@@ -487,3 +489,42 @@ async def test_the_groups_of_a_namespace_end_with_it(made, node, sdk):
     await sdk.admin.namespaces.delete("public/shop")
 
     assert not await child_names(store, folder)
+
+
+async def test_the_lag_does_not_count_deleted_records(raw, join):
+    member = await join("m")
+    await raw.produce("t", batch(b"a", b"b", b"c", b"d", b"e"))
+    await take(member, 5)
+    await member.acknowledge({1: ACCEPT, 4: ACCEPT})
+
+    await raw.trim("t", 3)
+
+    assert await starts(raw) == [(3, 1)]
+
+
+async def test_a_refused_deletion_of_offsets_keeps_the_subscription(raw, sdk, join):
+    await (await join("m", "later")).leave()
+    await raw.create("later")
+    await sdk.admin.subscriptions.create("later", "g")
+
+    response = await raw.call(shares.DeleteOffsetsRequest("g", [shares.NamedTopic("later")]))
+
+    assert response.topics[0].error == Code.UNKNOWN_TOPIC_OR_PARTITION
+    assert [one.name for one in (await sdk.admin.topics.stats("later")).subscriptions] == ["g"]
+
+
+async def test_a_compacted_batch_keeps_its_type_of_timestamp(raw, sdk, join, loaded):
+    configs = {"cleanup.policy": "compact", "message.timestamp.type": "LogAppendTime"}
+    await raw.create("c", 1, configs)
+    await sdk.admin.policies.set({"max_ledger_entries": 1}, topic="c")
+    for keys in ([b"a", b"b"], [b"a"], [b"c"]):
+        await raw.produce("c", batch(*((1, key, key, ()) for key in keys)))
+    await sdk.admin.topics.compact("c")
+    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await loaded("c-partition-0").maintain()
+    await configure(raw, EARLIEST)
+
+    [result] = partitions_in(await (await join("m", "c")).fetch(WAIT_MS))
+
+    assert min(acquired_in(result)) == 1
+    assert MemoryRecords(bytes(result.records)).next_batch().timestamp_type == LOG_APPEND_TIME
