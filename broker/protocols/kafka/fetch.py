@@ -267,7 +267,7 @@ class Fetches:
         await fetch.run(reads)
         size_bytes = sum(len(one.result.records or b"") for one in reads)
         self._client.traffic.count_out(fetch.messages, size_bytes)
-        return FetchResponse(topics=topics)
+        return FetchResponse(_throttle_ms(reads), topics=topics)
 
     async def list_offsets(self, request: ListOffsetsRequest) -> ListOffsetsResponse:
         """Return each partition's earliest or latest offset, or the offset for a time."""
@@ -330,6 +330,16 @@ class Fetches:
                 )
             fetcher = await self._load((topic, index), operation)
             return await fetcher.delete_before(None if offset == LATEST else offset)
+
+
+def _throttle_ms(reads: Iterable[Read]) -> int:
+    """Return the time until any partition may be read. The client sends no fetch meanwhile."""
+    waits_s = []
+    for read in reads:
+        if not (wait_s := read.fetcher.throttle_s()):
+            return 0
+        waits_s.append(wait_s)
+    return int(min(waits_s, default=0) * 1000)
 
 
 async def _listed(

@@ -299,3 +299,13 @@ async def test_a_full_response_converts_no_further_partition(raw, sdk, monkeypat
     await raw.call(request)
 
     assert len(converted) == 2
+
+
+async def test_a_fetch_reports_a_throttle_time_only_if_all_its_partitions_wait(raw, sdk):
+    await raw.create("free")
+    await sdk.admin.policies.set({"dispatch_rate_bytes": 1}, topic="t")
+    await raw.produce("t", batch(bytes(1_000)))
+    limited, mixed = wire.fetch("t", [0]), wire.fetch("t", [0])
+    mixed.topics = [*mixed.topics, *wire.fetch("free", [0]).topics]
+
+    assert [(await raw.call(one)).throttle_ms for one in (limited, mixed)] == [1_000, 0]
