@@ -15,8 +15,9 @@ from broker.protocols.kafka import configs, replicas
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, items_of
 from broker.protocols.kafka.configs import Configs
-from broker.protocols.kafka.errors import ADMINISTRATION, FAILURES, Code, described
+from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import topics as wire
+from broker.protocols.kafka.rights import on_cluster
 from broker.protocols.kafka.share_configs import GROUP, alter_group_configs, describe_group_configs
 from broker.service.administration.requests import AdministrationApi
 from magnetar.abridge import quoted
@@ -224,7 +225,10 @@ class Topics:
 
     def _topic(self, kind: int, name: str) -> TopicName:
         if kind != TOPIC:
-            raise Refusal(Code.INVALID_REQUEST, "only topics have configs; use policies instead")
+            raise Refusal(
+                Code.INVALID_REQUEST,
+                f"the resource type {kind} has no configs; use a topic or a group",
+            )
         return self._client.name_of(name)
 
     async def alter_configs(self, request: wire.AlterConfigsRequest) -> wire.AlterConfigsResponse:
@@ -255,6 +259,8 @@ class Topics:
     ) -> wire.AlteredResource:
         if resource.kind == GROUP:
             return await alter_group_configs(self._client, resource, only_check)
+        if resource.kind == BROKER:
+            return await self._alter_broker(resource)
         client, result = self._client, wire.AlteredResource(kind=resource.kind, name=resource.name)
         try:
             name = self._topic(resource.kind, resource.name)
@@ -278,6 +284,25 @@ class Topics:
                     await api.tenants.change_topic_policies(name, changes)
         except FAILURES as error:
             result.error, result.message = described(error, ADMINISTRATION)
+        return result
+
+    async def _alter_broker(
+        self, resource: wire.NewConfigs | wire.ConfigChanges
+    ) -> wire.AlteredResource:
+        """Accept only deletions, which change nothing. Kafka's reassignment tool sends them."""
+        client, result = self._client, wire.AlteredResource(kind=BROKER, name=resource.name)
+        try:
+            await client.broker.permit(client.principal, *on_cluster(client, ALTER_CONFIGS))
+            if isinstance(resource, wire.NewConfigs) or any(
+                one.operation != DELETE for one in resource.changes
+            ):
+                raise Refusal(
+                    Code.INVALID_REQUEST,
+                    "cannot set the configs of a broker; set policies instead, and reassign"
+                    " without a throttle",
+                )
+        except FAILURES as error:
+            result.error, result.message = described(error, ACLS)
         return result
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.messages import acls, cluster, inspection, maintenance, quotas
+from broker.protocols.kafka.messages import acls, cluster, inspection, maintenance, quotas, topics
+from broker.protocols.kafka.topics import BROKER, DELETE, SET
 from tenants.acl_index import CLUSTER_NAME, OPERATIONS
 from tests.broker.access.guarded import client
 from tests.broker.peers.sites import eventually
@@ -152,3 +153,19 @@ async def test_a_quota_that_no_rate_can_honour_is_refused_with_the_rest_of_its_e
 
         assert not await described(root)
         assert not await alter(root, {"producer_byte_rate": None}, [user])
+
+
+async def test_the_throttles_of_a_broker_can_be_cleared_but_not_set(node):
+    """kafka-reassign-partitions clears them whenever it verifies a reassignment."""
+
+    async def error(operation: int = DELETE) -> int:
+        change = topics.ConfigChange("leader.replication.throttled.rate", operation, "1")
+        resource = topics.ConfigChanges(BROKER, "1", [change])
+        response = await tool.call(topics.IncrementalAlterConfigsRequest([resource]))
+        return response.resources[0].error
+
+    async with logged_in(node, "tool") as tool:
+        assert await error() == REFUSED
+        await permit(node, "alter_configs")
+        await eventually(error, 0)
+        assert await error(SET) == Code.INVALID_REQUEST
