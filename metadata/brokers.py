@@ -74,6 +74,11 @@ class BrokerRegistration:
         """The address for gRPC without TLS, or None if the broker requires TLS."""
         return None if self.address == self.tls_address else self.address
 
+    def listeners_of(self, protocol: str) -> set[str]:
+        """Return the names of the listeners for a protocol's clients."""
+        parts = (key.partition("@") for key in self.more_addresses)
+        return {name for own, _, name in parts if own == protocol and name}
+
     def pulsar_urls(self, listener: str = "") -> tuple[str, str]:
         """Return the URLs for Pulsar's clients without and with TLS. Either may be empty."""
         address = self.more_addresses.get(listener_key(PULSAR, listener))

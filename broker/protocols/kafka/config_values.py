@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from decimal import Decimal
+from difflib import get_close_matches
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -156,7 +157,9 @@ DEFINITIONS: Final = {
 def parsed(name: str, text: str | None) -> str:
     """Return a value as Kafka reports it. Raises Refusal for an unknown config or a bad value."""
     if (definition := DEFINITIONS.get(name)) is None:
-        raise Refusal(Code.INVALID_CONFIG, f"unknown topic config {quoted(name)}")
+        near = get_close_matches(name[:100], DEFINITIONS, n=1)
+        remedy = f"did you mean {near[0]}?" if near else "describe a topic's configs for the names"
+        raise Refusal(Code.INVALID_CONFIG, f"unknown topic config {quoted(name)}; {remedy}")
     if text is None or (value := definition.parse(text.strip())) is None:
         shown = "null" if text is None else quoted(text)
         raise Refusal(

@@ -62,6 +62,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
     yield from _of_connections(servers.brokers, roster)
     yield from _of_protocols(servers.brokers)
+    yield from _of_kafka_listeners(servers.brokers)
     for bookie in servers.bookies:
         yield from _of_bookie(bookie, roster)
 
@@ -77,6 +78,20 @@ def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
                 " brokers have",
                 "those clients cannot use its topics",
                 f"restart it with --{protocol}-port, or move its topics away",
+                magnetar("admin brokers drain", name),
+            )
+
+
+def _of_kafka_listeners(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
+    serving = [one for one in brokers if KAFKA in one.more_addresses]
+    for listener in sorted({name for one in serving for name in one.listeners_of(KAFKA)}):
+        for name in (one.broker_id for one in serving if listener not in one.listeners_of(KAFKA)):
+            yield Finding(
+                WARNING,
+                Code.PROTOCOL_MISSING,
+                f"broker {name} lacks Kafka's listener {listener}, although other brokers have it",
+                "the clients of that listener cannot use its topics",
+                f"restart it with --kafka-listener {listener}=HOST:PORT, or move its topics away",
                 magnetar("admin brokers drain", name),
             )
 

@@ -68,6 +68,9 @@ def report(stats: TopicStats) -> None:
         for one in stats.subscriptions:
             for reason in one.blocked:
                 line(f"{one.name} is blocked: {reason.text}")
+    if stats.groups:
+        _title("consumer groups")
+        table(({"name": one.name, "backlog": one.backlog_messages} for one in stats.groups), "")
     _report_replication(stats)
     if stats.partitions:
         _title("partitions")

@@ -107,3 +107,9 @@ async def test_a_refused_creation_changes_no_policy(raw, sdk, preset):
     assert (await raw.create("new", configs=COMPACT)).error
 
     assert await sdk.admin.policies.get(topic="new") == preset
+
+
+async def test_a_misspelled_config_is_refused_with_the_nearest_name(raw):
+    result = await raw.create("new", 1, {"retention.mss": "1"})
+
+    assert result.message == "unknown topic config 'retention.mss'; did you mean retention.ms?"

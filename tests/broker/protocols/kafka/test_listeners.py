@@ -2,7 +2,9 @@
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest, MetadataRequest
+from broker.service.doctor.server_rules import Servers, of_servers
 from demo.ports import LOOPBACK, free_port
+from ledger.repair.roster import Roster
 from magnetar.runtime.network import Address
 from metadata.brokers import KAFKA
 from tests.broker.protocols.kafka.conftest import KAFKA as OPTIONS
@@ -38,3 +40,8 @@ async def test_a_listener_s_port_gives_its_addresses_and_leaves_out_brokers_with
         }
         assert {Address(x.host, x.port) for x in found if not x.error} == {OUTSIDE}
         assert all("--kafka-listener" in x.message for x in found if x.error)
+
+        findings = of_servers(Servers(one.broker.directory.all(), (), Roster({}), None, 0, 0))
+        assert [x.problem for x in findings] == [
+            "broker b2 lacks Kafka's listener outside, although other brokers have it"
+        ]

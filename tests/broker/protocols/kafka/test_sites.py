@@ -14,14 +14,17 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
 from broker.topic.replication.replica import Replica
 from broker.topic.topic import Topic
+from magnetar.cli.admin.topic_report import report
 from magnetar.topic import TopicName
 from metadata.levels import REPLICATED_GROUPS
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import RawClient, connected
+from tests.broker.protocols.kafka.test_share_groups import take
 from tests.broker.protocols.kafka.test_transactions import Producer
 from tests.broker.topic.replication.clusters import LIMITS, Cluster, clusters
 from tests.sim.kafka import wire
+from tests.sim.kafka.share_member import ACCEPT, ShareMember
 
 DAY_MS = 86_400_000
 
@@ -538,3 +541,28 @@ async def test_an_older_peer_gets_the_groups_once_it_is_upgraded(sites, monkeypa
 
     await (await west.topic()).maintain()
     await eventually(west.offset, 2)
+
+
+async def test_the_command_line_shows_the_lag_at_the_standby(sites, capsys):
+    east, west = sites
+    await east.produce("abc")
+    await east.commit(1)
+    await settle(east, west)
+
+    report(await west.admin.topics.stats("t"))
+
+    assert "consumer groups NAME BACKLOG g 2" in " ".join(capsys.readouterr().out.split())
+
+
+async def test_a_share_group_continues_at_the_other_site(sites):
+    east, west = sites
+    here, there = ShareMember(east.raw.call, "m"), ShareMember(west.raw.call, "m")
+    await here.heartbeat("t")
+    await east.produce("abc")
+    await take(here, 3)
+    await here.acknowledge({1: ACCEPT})
+    await settle(east, west)
+
+    await there.heartbeat("t")
+
+    assert [value for value, _ in (await take(there, 2)).values()] == [b"a", b"c"]
