@@ -48,6 +48,8 @@ MADE_BY_THE_SDK = (
     "Transaction",
 )
 """Nobody else calls their constructors."""
+RAISED_DEFAULTS = {"kafka.max_request_bytes": 32 << 20}
+"""Limits whose defaults now refuse less. This one must hold the largest message."""
 
 
 MODULES_OF_0_1 = [
@@ -210,7 +212,8 @@ def test_commands_and_options(release: Path):
 def test_settings_keep_their_defaults_and_bounds(release: Path):
     now = settings()
     for process, then in offered(release, "settings").items():
-        assert {key: now[process].get(key) for key in then} == then
+        raised = {key: [x, *then[key][1:]] for key, x in RAISED_DEFAULTS.items() if key in then}
+        assert {key: now[process].get(key) for key in then} == then | raised
 
 
 @SINCE_0_3
