@@ -109,6 +109,8 @@ async def _observe(session: Session, do: str, is_limited: bool = False, **argume
         return {"error": "the connection was closed"}
     except TimeoutError:
         return {"error": "no response"}
+    except (AssertionError, LookupError, ValueError) as error:  # it differs, even if both fail
+        return {"error": f"the step failed at {session.server.address}: {error!r}"}
     finally:
         session.is_limited = False
 

@@ -152,7 +152,7 @@ def _time(session, time_ms: int, is_append_time: bool = False):
     return time_ms - session.started_ms if time_ms > 0 else f"absolute {time_ms}"
 
 
-def _records_in(batch: memoryview) -> list:
+def records_in(batch: memoryview) -> list:
     """Parse a batch with kafka-python, which allows the gaps that compaction leaves."""
     header = kafka.header_of(batch)
     assert calc_crc32c(bytes(batch[kafka.CHECKED_FROM :])) == header.checksum
@@ -179,7 +179,7 @@ async def read_all(session, topic, partition, offset, committed, max_bytes=1 << 
                 aborted.discard(header.producer_id)
             elif not (header.attributes & kafka.TRANSACTIONAL and header.producer_id in aborted):
                 codec = [*CODECS][header.attributes & kafka.COMPRESSION]
-                for one in (x for x in _records_in(batch) if x.offset >= offset):
+                for one in (x for x in records_in(batch) if x.offset >= offset):
                     found[str(markers.counted(topic, partition, one.offset))] = {
                         "key": _shown(one.key),
                         "value": _shown(one.value),
