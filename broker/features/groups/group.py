@@ -181,6 +181,8 @@ class Group:
 
     def _keeps_assignment(self, old: MemberInfo, request: Join) -> bool:
         """Compare only the topics, because a restart changes other parts of the metadata."""
+        if (votes := self._votes())[self._protocol] < max(votes.values()):
+            return False  # a rolling deployment has changed the assignor
         before, after = (one.protocols.get(self._protocol) for one in (old, request.member))
         return after is not None and (
             self._protocol_type != CONSUMER or topics_in(before or b"") == topics_in(after)
@@ -242,9 +244,13 @@ class Group:
             self._protocol = self._leader = ""
             self._store(self.record(), lambda _now_s: None)
 
-    def _begin_generation(self, present: list[str], now_s: float) -> None:
+    def _votes(self) -> Counter[str]:
+        """Count the members that prefer each of the protocols that all support."""
         shared = _shared_protocols(self._infos)
-        votes = Counter(next(filter(shared.__contains__, one.protocols)) for one in self._infos)
+        return Counter(next(filter(shared.__contains__, one.protocols)) for one in self._infos)
+
+    def _begin_generation(self, present: list[str], now_s: float) -> None:
+        votes = self._votes()
         self._generation += 1
         self._state, self._protocol = GroupState.COMPLETING, votes.most_common(1)[0][0]
         self._leader = self._leader if self._leader in present else present[0]
