@@ -271,7 +271,9 @@ async def alter_share_offsets(session, offset, topic=TOPIC):
     found = await session.ask(cluster.MetadataRequest([cluster.WantedTopic(name=name)], False))
     for index in range(len(found.topics[0].partitions) or 1):
         first, end = [await offset_at(session, topic, index, one) for one in (EARLIEST, LATEST)]
-        at = max(min(markers.real(topic, index, offset), end), first, 0)
+        # Kafka fails with an internal error if a group starts inside an aborted batch.
+        wanted_at = 0 if (topic, index) in markers.watched else offset
+        at = max(min(wanted_at, end), first, 0)
         starts.append(messages.NewStart(index, at))
     request = messages.AlterOffsetsRequest(session.name(GROUP), [messages.NewStarts(name, starts)])
     response = await session.call(request)
@@ -290,7 +292,7 @@ async def alter_share_offsets(session, offset, topic=TOPIC):
 async def delete_share_offsets(session, topic):
     named = [messages.NamedTopic(session.name(topic))]
     response = await session.call(messages.DeleteOffsetsRequest(session.name(GROUP), named))
-    session.state(Group).note_reset(response.error or response.topics[0].error)
+    session.state(Group).note_reset(response.error)
     return session.seen(response)
 
 
@@ -304,8 +306,8 @@ async def delete_share_group(session):
 @action(
     lambda chance: {
         "name": (name := chance.choice([*VALUES])),
-        "value": chance.choice(VALUES[name]),
-        "only_check": chance.rarely(),
+        "value": (value := chance.choice(VALUES[name])),
+        "only_check": chance.rarely() or value == "read_uncommitted",  # only Kafka would store it
     },
     2,
 )
