@@ -499,8 +499,8 @@ class TopicPolicies:
     )
     replicate_subscriptions: bool = _setting(
         False,
-        "Whether all durable subscriptions are replicated, or only those whose consumers"
-        " ask for it.",
+        "Whether all durable subscriptions and consumer groups are replicated, or only the"
+        " subscriptions whose consumers ask for it.",
     )
     active_cluster: str = _setting(
         "",

@@ -47,7 +47,7 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
     monkeypatch.setattr("broker.topic.publishing.publishing.max_payload_bytes", lambda *_: 0)
     async with world() as made:
         node = await made.broker()
-        stored = await published(await Publisher.open(node, "p"), compressed(9 << 20, 1))
+        stored = await published(await Publisher.open(node, "p"), compressed(25 << 20, 1))
         monkeypatch.undo()
         source = await DeadLetterSource.open(node)
 

@@ -12,7 +12,7 @@ HARMLESS = {
     "compression.type": ("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
     "delete.retention.ms": ("0", "+1000", " 007"),
     "max.decompressed.message.bytes": ("1000", "1000000"),
-    "max.message.bytes": ("100", "2000", "100000", "20971520"),
+    "max.message.bytes": ("500", "2000", "100000", "20971520"),
     "message.timestamp.after.max.ms": ("600000", str(3 * DAY_MS)),
     "message.timestamp.before.max.ms": ("600000", str(3 * DAY_MS)),
     "message.timestamp.type": ("CreateTime", "LogAppendTime"),
