@@ -76,7 +76,9 @@ class Comparison:
 
         steps = self.subject.steps_of(seed)[: difference.number + 1]
         if shrinks:
-            steps = await shrink(steps, differs)
+            print(f"seed {seed} is being shrunk: {difference}", flush=True)
+            waits = any(map(self.subject.waits, steps))
+            steps = await (shrink(steps, differs, 6) if waits else shrink(steps, differs))
         expected, found = await self.compare(steps)
         FINDINGS.mkdir(parents=True, exist_ok=True)
         recordings.write(path := FINDINGS / f"{self.subject.name}-{seed}.jsonl", steps, expected)

@@ -6,17 +6,17 @@ from collections.abc import Awaitable, Callable
 
 from tests.differential.subject import Step
 
-MAX_RUNS = 80
 
-
-async def shrink(steps: list[Step], differs: Callable[[list[Step]], Awaitable[bool]]) -> list[Step]:
+async def shrink(
+    steps: list[Step], differs: Callable[[list[Step]], Awaitable[bool]], max_runs: int = 80
+) -> list[Step]:
     """Return a sublist that still differs in its last step, by removing ever smaller ranges."""
     *before, last = steps
     size, runs = len(before), 0
     while size:
         for end in range(len(before), 0, -size):
             fewer = before[: max(end - size, 0)] + before[end:]
-            if (runs := runs + 1) > MAX_RUNS:
+            if (runs := runs + 1) > max_runs:
                 return [*before, last]
             if await differs([*fewer, last]):
                 before = fewer

@@ -7,6 +7,7 @@ for its end, and sets configs that start none.
 from __future__ import annotations
 
 from tests.differential.kafka.steps.configs import alter
+from tests.differential.kafka.steps.groups import delete_group
 from tests.differential.kafka.steps.offsets import Markers, offset_at
 from tests.differential.kafka.steps.records import (
     MINUTE_MS,
@@ -15,7 +16,7 @@ from tests.differential.kafka.steps.records import (
     produce,
     read_all,
 )
-from tests.differential.kafka.steps.registry import action
+from tests.differential.kafka.steps.registry import GROUPS, action
 from tests.differential.kafka.steps.transactions import TRANSACTIONAL_IDS, init_producer
 
 MAX_WAIT_S = 100
@@ -101,6 +102,8 @@ async def _append_now(session, topic, key, value, ahead_ms=0):
 @action(lambda chance: {"topic": "t0", "case": chance.choice([*CASES])})
 async def clean_up(session, topic, case):
     configs, goal, at_least_s = CASES[case]
+    if goal == "without tombstones":  # only Magnetar keeps them for a group that is behind
+        await delete_group(session, GROUPS[0])
     if "error" in (altered := await _prepare(session, topic, configs)):
         return altered
     # Kafka compacts only closed segments, and removes tombstones only in a later compaction.

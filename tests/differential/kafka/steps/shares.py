@@ -169,7 +169,9 @@ async def share_fetch(session, member, reset="earliest"):
     if group.is_stale:
         return "the group was reset"
     if member not in group.members:
-        if is_new:
+        if (
+            is_new and not session.state(Markers).watched
+        ):  # Kafka's `latest` skips open transactions
             await _configure_as_superuser(session, {RESET: reset})
         request = messages.ShareGroupHeartbeatRequest(
             session.name(GROUP), session.name(member), 0, None, [session.name(TOPIC)]
