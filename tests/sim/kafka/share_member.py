@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from kafka.record import MemoryRecords
-
 from broker.protocols.kafka.messages import shares
+from magnetar.entry import kafka
+from tests.sim.kafka.batches import records_in, whole_batches
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 CLOSING = LEAVING = -1
@@ -76,11 +76,9 @@ def partitions_in(response: shares.ShareFetchResponse) -> list[shares.AcquiredPa
 
 def values_in(partition: shares.AcquiredPartition) -> dict[int, bytes | None]:
     """Return the values by offset, also of the records that are not acquired."""
-    values, batches = {}, MemoryRecords(bytes(partition.records or b""))
-    while (batch := batches.next_batch()) is not None:
-        assert batch.validate_crc()
-        values |= {} if batch.is_control_batch else {one.offset: one.value for one in batch}
-    return values
+    batches = whole_batches(partition.records)
+    with_data = (x for x in batches if not kafka.header_of(x).attributes & kafka.CONTROL)
+    return {one.offset: one.value for batch in with_data for one in records_in(batch)}
 
 
 def acquired_in(partition: shares.AcquiredPartition) -> dict[int, tuple[bytes | None, int]]:

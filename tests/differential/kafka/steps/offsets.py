@@ -10,7 +10,7 @@ from collections import defaultdict
 
 from broker.protocols.kafka.messages import records
 from magnetar.entry import kafka
-from tests.sim.kafka import wire
+from tests.sim.kafka.batches import whole_batches
 
 MAX_FETCHES = 1_000
 
@@ -63,18 +63,6 @@ class Markers:
                     if header.attributes & kafka.CONTROL:
                         known.append(header.base_offset)
                     offset = header.base_offset + header.last_offset_delta + 1
-
-
-def whole_batches(content) -> list[memoryview]:
-    """Return the batches of a response, of which Kafka may have cut off the last."""
-    found, view = [], memoryview(content or b"")
-    while len(view) >= kafka.HEADER.size:
-        batch = next(wire.batches_in(view))
-        if len(batch) < kafka.SIZE_FROM + int.from_bytes(batch[8:12], "big"):
-            break
-        found.append(batch)
-        view = view[len(batch) :]
-    return found
 
 
 def headers_in(content) -> list[kafka.BatchHeader]:

@@ -10,8 +10,6 @@ from dataclasses import dataclass, field
 import cramjam
 import lz4.frame
 import zstandard
-from kafka.record.default_records import DefaultRecordBatch
-from kafka.record.util import calc_crc32c
 
 from broker.protocols.kafka.messages import records as messages
 from magnetar.entry import kafka
@@ -21,10 +19,10 @@ from tests.differential.kafka.steps.offsets import (
     Markers,
     fetch_request,
     offset_at,
-    whole_batches,
 )
 from tests.differential.kafka.steps.registry import action
 from tests.sim.kafka import wire
+from tests.sim.kafka.batches import records_in, whole_batches
 
 MINUTE_MS = 60_000
 OWN_TIME = "now"
@@ -150,14 +148,6 @@ def _time(session, time_ms: int, is_append_time: bool = False):
     if is_append_time:
         return "appended" if session.started_ms <= time_ms <= session.server.now_ms() else time_ms
     return time_ms - session.started_ms if time_ms > 0 else f"absolute {time_ms}"
-
-
-def records_in(batch: memoryview) -> list:
-    """Parse a batch with kafka-python, which allows the gaps that compaction leaves."""
-    header = kafka.header_of(batch)
-    assert calc_crc32c(bytes(batch[kafka.CHECKED_FROM :])) == header.checksum
-    plain = header._replace(attributes=header.attributes & ~kafka.COMPRESSION)
-    return [*DefaultRecordBatch(kafka.encode(plain, kafka.decompressed(batch, header)))]
 
 
 async def read_all(session, topic, partition, offset, committed, max_bytes=1 << 20, version=None):

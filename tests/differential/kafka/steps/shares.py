@@ -9,12 +9,11 @@ from zlib import crc32
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, groups, topics
 from broker.protocols.kafka.messages import shares as messages
-from magnetar.entry import kafka
 from tests.differential.kafka.session import code_name, until
-from tests.differential.kafka.steps.offsets import Markers, offset_at, whole_batches
-from tests.differential.kafka.steps.records import produce, records_in, some_records
+from tests.differential.kafka.steps.offsets import Markers, offset_at
+from tests.differential.kafka.steps.records import produce, some_records
 from tests.differential.kafka.steps.registry import action
-from tests.sim.kafka.share_member import GAP, ShareMember, partitions_in
+from tests.sim.kafka.share_member import GAP, ShareMember, partitions_in, values_in
 
 GROUP_RESOURCE, SET, DELETE = 32, 0, 1
 GROUP, TOPIC, MEMBERS = "gs", "t0", ("s0", "s1")
@@ -107,13 +106,6 @@ async def _assign(session, member: ShareMember) -> bool:
     return True
 
 
-def _values_in(content) -> dict[int, bytes | None]:
-    batches = (
-        x for x in whole_batches(content) if not kafka.header_of(x).attributes & kafka.CONTROL
-    )
-    return {one.offset: one.value for batch in batches for one in records_in(batch)}
-
-
 async def _acquire_all(session, member: ShareMember):
     """Return the delivery count and the value of each record, by partition and offset."""
     seen, markers, empty = {}, session.state(Markers), 0
@@ -125,7 +117,7 @@ async def _acquire_all(session, member: ShareMember):
         for one in partitions_in(response):
             if one.error:
                 seen[str(one.index)] = {"error": code_name(one.error)}
-            values, gaps = _values_in(one.records), {}
+            values, gaps = values_in(one), {}
             start = await offset_at(session, TOPIC, one.index, EARLIEST)
             for first, last, count in ((x.first, x.last, x.deliveries) for x in one.acquired):
                 for at in range(first, last + 1):
