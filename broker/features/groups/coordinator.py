@@ -404,12 +404,12 @@ class Coordinator:
     def apply_pending(self, name: str, commits: Iterable[Commit]) -> None:
         """Write the offsets of a committed transaction.
 
-        An offset is left out if the group has since committed the same or a higher one.
+        As in Kafka, an offset is left out if another one was sent later, as by a reset.
         """
         known, latest = self._store.commits.get(name, {}), []
         for one in commits:
             stored = known.get(one.partition, one)
-            if stored.time_ms <= one.time_ms or stored.offset < one.offset:
+            if stored.time_ms <= one.time_ms:
                 latest.append(self._of_client(name, one, max(one.time_ms, stored.time_ms)))
         self._context.on_commit()
         self._write([*committed(name, latest)])

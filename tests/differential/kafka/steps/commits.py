@@ -34,6 +34,7 @@ async def commit(
     version=None,
 ):
     """Commit as a member, or as a tool. A number as the metadata is its length."""
+    await session.server.let_pass(0.002)  # Magnetar orders it after a pending offset by its time
     metadata = "m" * metadata if type(metadata) is int else metadata
     offsets = [messages.CommitPartition(partition, offset, leader_epoch, metadata)]
     generation, *ids = session.state(Members).caller(group, member)
