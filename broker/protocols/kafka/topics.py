@@ -11,6 +11,7 @@ from typing import Final
 from broker.access.rules import LOOKUP, Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
+from broker.api.requests import SYSTEM
 from broker.protocols.kafka import configs, replicas
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, items_of
@@ -24,7 +25,7 @@ from magnetar.abridge import quoted
 from magnetar.errors import ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
-from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE_CONFIGS
+from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE, DESCRIBE_CONFIGS
 from tenants.kafka_replicas import replication_factor
 from tenants.policies import PolicyValue, TopicPolicies
 
@@ -144,9 +145,12 @@ class Topics:
         """Delete topics by name or id, even if they have clients."""
         results = [wire.DeletedTopic(one.name, one.topic_id) for one in request.topics]
         results += map(wire.DeletedTopic, request.names)
-        client, names = self._client, dict[bytes, str]()
-        if any(one.name is None for one in results):
-            names = {client.topic_id(one): one.name.local for one in await client.describe_all()}
+        client, names, hidden = self._client, dict[bytes, str](), set[str]()
+        if wanted := {one.topic_id for one in results if one.name is None}:
+            listed = await client.requests.list_topics(SYSTEM, client.namespace)
+            found = await client.existing((one.local for one in listed), are_authorized=True)
+            names = {key: x for x, one in found.items() if (key := client.topic_id(one)) in wanted}
+            hidden = await client.refused(names.values(), DESCRIBE)
         for result in results:
             try:
                 result.name = names.get(result.topic_id) if result.name is None else result.name
@@ -161,6 +165,8 @@ class Topics:
                     await api.topics.topics.delete(name.full, force=True)
             except FAILURES as error:
                 result.error, result.message = described(error, ADMINISTRATION)
+                if result.name in hidden:
+                    result.name, result.message = None, None
         return wire.DeleteTopicsResponse(topics=results)
 
     async def grow(self, request: wire.CreatePartitionsRequest) -> wire.CreatePartitionsResponse:

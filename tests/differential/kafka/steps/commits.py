@@ -75,6 +75,8 @@ async def fetch_offsets(session, group, topic=None, require_stable=False, versio
     for one in (
         x for part in (response, *response.groups) for t in part.topics for x in t.partitions
     ):
+        if one.offset < 0:  # only Kafka stores the rest of such a commit
+            one.metadata, one.leader_epoch = "", -1
         if len(one.metadata or "") > 100:
             one.metadata = f"{len(one.metadata)} characters"
     return session.seen(response)
