@@ -56,7 +56,7 @@ class OffsetRequests:
         """Return the persistent topics of a namespace that the caller may look up.
 
         `pattern` must match the names within the namespace. An invalid one raises InvalidArgument.
-        The only internal topic in the result is `__consumer_offsets`, and no pattern matches it.
+        The only internal topic in the result is `__consumer_offsets`, as in Kafka.
         """
         await self._authorize(principal, "cluster.get", Resource())
         wanted = TopicPattern(pattern) if pattern else None
@@ -65,10 +65,9 @@ class OffsetRequests:
         )
         internal = await self._context.internal_topics.among(found)
         names = [*map(TopicName.parse, sorted(found))]
-        if wanted is None:
-            names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
-        else:
-            names = [one for one in names if one.full not in internal and wanted.matches(one.local)]
+        names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
+        if wanted is not None:
+            names = [one for one in names if wanted.matches(one.local)]
         return [
             one for one in names if await self._access.allows(principal, LOOKUP, Resource.of(one))
         ]

@@ -63,7 +63,7 @@ def test_kafka_python(servers, deployment):
         KAFKA_PYTHON,
         PYTHONPATH=str(PYTHON_PACKAGES),
         KAFKA_ROOT=".",
-        KAFKA_VERSION="3.3.0",
+        KAFKA_VERSION="4.3.0",
         KAFKA_URI=f"kafka://{servers.split(',')[0]}",
     )
 
