@@ -26,7 +26,7 @@ from tests.differential import recordings
 from tests.differential.differences import Difference, accepted_in, differences, unlisted
 from tests.differential.kafka.subject import KAFKA
 from tests.differential.shrinking import shrink
-from tests.differential.subject import Observation, Server, Step, Subject
+from tests.differential.subject import WAITING, Observation, Server, Step, Subject
 from tests.sim.mutants import ROOT, copy_tree, plant
 
 SUBJECTS = {one.name: one for one in (KAFKA,)}
@@ -132,13 +132,15 @@ async def _record(comparison: Comparison, paths: Sequence[Path]) -> bool:
 
 
 async def _find(
-    comparison: Comparison, control: Comparison, options: argparse.Namespace
+    comparison: Comparison, control: Comparison, waits: bool, options: argparse.Namespace
 ) -> str | None:
     """Return the first difference that only the mutant has."""
     seeds = _seeds(options)
 
     async def work() -> str | None:
         for seed in seeds:
+            if any(map(control.subject.waits, control.subject.steps_of(seed))) != waits:
+                continue
             if (found := await comparison.try_seed(seed)) and not await control.try_seed(seed):
                 return f"found by seed {seed}, number {seed - options.seed + 1}: {found}"
         return None
@@ -163,7 +165,12 @@ def _try_mutants(control: Comparison, folder: Path, options: argparse.Namespace)
             raise SystemExit(f"cannot plant {mutant.name}: {problem}")
         with subject.magnetar(tree / "run", tree) as server:
             evidence = asyncio.run(
-                _find(Comparison(subject, control.reference, server), control, options)
+                _find(
+                    Comparison(subject, control.reference, server),
+                    control,
+                    mutant.workload == WAITING,
+                    options,
+                )
             )
         missed += not evidence
         print(f"{mutant.name:32} {evidence or f'NOT FOUND ({mutant.defect})'}", flush=True)

@@ -13,6 +13,9 @@ from typing import Any
 from magnetar.runtime.network import Address
 from tests.sim.mutant_catalog import Mutant
 
+WAITING = "waiting"
+"""The workload of a mutant that only the seeds which wait for retention can find."""
+
 Step = dict[str, Any]
 """The name of an action under "do", and its arguments, as JSON. It can run in any state."""
 Observation = Any

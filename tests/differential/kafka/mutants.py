@@ -2,30 +2,17 @@
 
 from __future__ import annotations
 
+from tests.differential.subject import WAITING
 from tests.sim.mutant_catalog import Change, Mutant
 
 HANDLER = "broker/protocols/kafka"
 
 
-def _mutant(name: str, defect: str, file: str, old: str, new: str) -> Mutant:
-    return Mutant(name, defect, (Change(file, old, new),))
+def _mutant(name: str, defect: str, file: str, old: str, new: str, workload: str = "") -> Mutant:
+    return Mutant(name, defect, (Change(file, old, new),), workload)
 
 
 MUTANTS = (
-    _mutant(
-        "size_limit_empties_partition",
-        "`retention.bytes` deletes the ledgers that fill the limit",
-        "broker/topic/retention/retention.py",
-        "UNLIMITED < policies.retention_bytes <= later_bytes",
-        "UNLIMITED < policies.retention_bytes < later_bytes + log.bytes_of(info)",
-    ),
-    _mutant(
-        "compacted_records_do_not_expire",
-        "`compact,delete` keeps records beyond their retention",
-        "tenants/kafka_cleanup.py",
-        'if "delete" in cleanup:',
-        'if cleanup == "delete":',
-    ),
     _mutant(
         "min_compaction_lag_refused",
         "`min.compaction.lag.ms` must be 0",
@@ -48,10 +35,27 @@ MUTANTS = (
         "None,",
     ),
     _mutant(
+        "size_limit_empties_partition",
+        "`retention.bytes` deletes the ledgers that fill the limit",
+        "broker/topic/retention/retention.py",
+        "UNLIMITED < policies.retention_bytes <= later_bytes",
+        "UNLIMITED < policies.retention_bytes < later_bytes + log.bytes_of(info)",
+        WAITING,
+    ),
+    _mutant(
+        "compacted_records_do_not_expire",
+        "`compact,delete` keeps records beyond their retention",
+        "tenants/kafka_cleanup.py",
+        'if "delete" in cleanup:',
+        'if cleanup == "delete":',
+        WAITING,
+    ),
+    _mutant(
         "compaction_drops_append_time",
         "compaction turns LogAppendTime into CreateTime",
         f"{HANDLER}/outbound.py",
         "kafka.LOG_APPEND_TIME * is_appended",
         "0",
+        WAITING,
     ),
 )
