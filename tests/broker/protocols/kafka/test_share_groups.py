@@ -127,6 +127,7 @@ async def test_an_acknowledgement_without_a_lock_changes_nothing(raw, join):
     assert not await first.acknowledge({0: ACCEPT, 1: ACCEPT})
 
 
+@pytest.mark.extended  # it waits for a timeout
 async def test_an_acknowledgement_that_cannot_be_stored_fails(raw, join, loaded, monkeypatch):
     member = await join("m")
     await raw.produce("t", batch(b"a"))

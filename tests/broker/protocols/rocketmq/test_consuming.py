@@ -11,8 +11,10 @@ import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import ConsumerType, DeadLetterPolicy
+from metadata.brokers import ROCKETMQ
 from tests.broker.protocols.rocketmq.conftest import QUICK, kill, limits, until
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies, connected
+from tests.ledger.cluster import until
 
 PUSH = {"auto_renew": True}
 
@@ -138,6 +140,10 @@ async def test_renewals_end_with_a_connection_that_may_have_lost_a_response(node
         lost.telemetry(client_type=pb.PUSH_CONSUMER),
     ):
         await lost.take("t", attempt_id="1", **PUSH)
+    # Until then, a request of the same client would end with that connection.
+    await until(
+        lambda: not any(one.protocol == ROCKETMQ for one in nodes[1].broker.connections.all())
+    )
 
     assert attempts(await raw.take("t", attempt_id="2", **PUSH)) == [2]
 
