@@ -14,7 +14,6 @@ from magnetar import ConsumerType, DeadLetterPolicy
 from metadata.brokers import ROCKETMQ
 from tests.broker.protocols.rocketmq.conftest import QUICK, kill, limits, until
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies, connected
-from tests.ledger.cluster import until
 
 PUSH = {"auto_renew": True}
 
