@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from tenants.kafka_cleanup import stored_configs
+from tenants.kafka_cleanup import stored_configs, stored_number
 from tenants.policies import MAX_COPIES, TopicPolicies
 
 
@@ -25,8 +25,4 @@ def effective_ack_quorum(policies: TopicPolicies) -> int:
 
 @lru_cache(1_024)
 def _min_in_sync(configs: str) -> int:
-    try:
-        asked = int(stored_configs(configs).get("min.insync.replicas", "1"))
-    except ValueError:
-        return 1
-    return min(asked, MAX_COPIES)
+    return min(stored_number(stored_configs(configs), "min.insync.replicas", 1), MAX_COPIES)

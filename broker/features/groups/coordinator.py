@@ -410,7 +410,7 @@ class Coordinator:
         for one in commits:
             stored = known.get(one.partition, one)
             if stored.time_ms <= one.time_ms:
-                latest.append(self._of_client(name, one, max(one.time_ms, stored.time_ms)))
+                latest.append(self._of_client(name, one, one.time_ms))
         self._context.on_commit()
         self._write([*committed(name, latest)])
 

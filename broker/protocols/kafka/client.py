@@ -13,19 +13,21 @@ from broker.access.audit import audited
 from broker.access.rules import LOOKUP, PRODUCE, Resource
 from broker.api.connection import Connection, TenantUse
 from broker.api.internal_topics import stores_state
+from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM, Principal, TopicDescription
 from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.coordinator import Coordinator
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import API_VERSIONS, Header
-from broker.protocols.kafka.errors import FAILURES
+from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.messages.groups import JoinGroupRequest
 from broker.service.administration.requests import AdministrationApi, AuditEntry
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+from tenants.acl_index import DESCRIBE
 
 MAX_NAME_CHARACTERS: Final = 240
 """This leaves room for the suffix of a partition."""
@@ -121,6 +123,14 @@ class Client:
                 if not await allows(self.principal, LOOKUP, resource):
                     refused.add(local)
         return refused
+
+    async def check_group_topics(self, names: Iterable[str]) -> None:
+        """Raise Refusal unless the client may describe all these topics of a group."""
+        if await self.refused(names, DESCRIBE):
+            raise Refusal(
+                Code.TOPIC_AUTHORIZATION_FAILED,
+                "the client may not describe a topic of the group; it needs a grant or an ACL",
+            )
 
     async def may_write_as(self, transactional_id: str) -> bool:
         """Return whether the client may use a transactional id."""

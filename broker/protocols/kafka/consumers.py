@@ -100,17 +100,10 @@ class Consumers:
             except InvalidArgument as error:
                 raise Refusal(Code.INVALID_REGULAR_EXPRESSION, str(error)) from None
             self._matched = wanted.pattern, now_s, (names := [one.local for one in found])
-        await self._check_topics(wanted.topics)
+        await client.check_group_topics(wanted.topics)
         refused = await client.refused(names, DESCRIBE)
         names = [one for one in names if one not in refused]
         return (await client.existing([*wanted.topics, *names])).values()
-
-    async def _check_topics(self, names: Iterable[str]) -> None:
-        if await self._client.refused(names, DESCRIBE):
-            raise Refusal(
-                Code.TOPIC_AUTHORIZATION_FAILED,
-                "the client may not describe a topic of the group; it needs a grant or an ACL",
-            )
 
     async def describe(
         self, request: wire.ConsumerGroupDescribeRequest
@@ -126,7 +119,7 @@ class Consumers:
                         "the group is empty or uses the classic protocol; use DescribeGroups",
                     )
                 topics = (x.name for one, _ in found.members for x in one.topics.values())
-                await self._check_topics(topics)
+                await self._client.check_group_topics(topics)
                 results.append(result := _described(found))
                 if request.with_operations:
                     result.operations = await group_operations(self._client, group)

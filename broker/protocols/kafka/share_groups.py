@@ -63,7 +63,7 @@ class ShareGroups:
             await client.broker.permit(client.principal, CONSUME, resource)  # first, as in Kafka
             _check(request)
             members = await self._shares.members(client.principal, client.namespace, group)
-            await self._check_topics(request.topics or ())
+            await client.check_group_topics(request.topics or ())
             if request.epoch != JOINING and not members.group(group).members:
                 await self._check_exists(group)
             if request.epoch != LEAVING:
@@ -79,7 +79,7 @@ class ShareGroups:
         client, group = self._client, request.group
         before = members.check(group, request.member_id, request.epoch)
         wanted = before.wanted if request.topics is None else tuple(sorted({*request.topics}))
-        await self._check_topics(wanted)
+        await client.check_group_topics(wanted)
         names = self._valid(wanted)
         topics = await client.existing(names)
         record = await self._shares.record(
@@ -117,13 +117,6 @@ class ShareGroups:
                 found.append(self._client.name_of(name).local)
         return found
 
-    async def _check_topics(self, names: Iterable[str]) -> None:
-        if await self._client.refused(names, DESCRIBE):
-            raise Refusal(
-                Code.TOPIC_AUTHORIZATION_FAILED,
-                "the client may not describe a topic of the group; it needs a grant or an ACL",
-            )
-
     async def _check_exists(self, group: str) -> None:
         if not await self._shares.is_share_group(self._client.namespace, group):
             raise GroupError(Problem.NOT_FOUND)
@@ -150,7 +143,9 @@ class ShareGroups:
         await self._check_exists(name)
         group = members.group(name)
         found = [*group.members.values()]
-        await self._check_topics(topic.name for one in found for topic in one.topics.values())
+        await client.check_group_topics(
+            topic.name for one in found for topic in one.topics.values()
+        )
         epochs = group.epoch, group.epoch
         return wire.DescribedShareGroup(
             0, None, name, _state(len(found)), *epochs, ASSIGNOR, [*map(_described, found)]
