@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from broker.access.rules import PRODUCE, Resource
 from broker.api.refusal import Refusal
 from broker.api.requests import Access, Receipt
-from broker.api.transactions import ProducerEpoch
+from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
 from broker.protocols.kafka.configs import produce_rules
@@ -91,6 +91,8 @@ class Batch(NamedTuple):
     content: memoryview
     result: ProducedPartition
     pending: Pending
+    transactional_id: str | None = None
+    """The one that the request names, and that the client may use."""
     has_delays: bool = False
 
 
@@ -162,21 +164,28 @@ class Producers:
                     result.error, result.message = described(error, WRITING)
                 else:
                     key = Key(topic.name, part.index, max(header.producer_id, -1))
-                    batches.append(Batch(key, header, content, result, pending))
+                    batches.append(
+                        Batch(key, header, content, result, pending, request.transactional_id)
+                    )
         pending.response.topics = topics
         return batches
 
     async def _permitted(self, transactional_id: str, batches: list[Batch]) -> list[Batch]:
         """Return the batches, or fail them all if the client may not use the transactional id."""
-        if not await self.client.may_write_as(transactional_id):
-            error = Refusal(
-                Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                "the client may not use this transactional id; it needs a grant or an ACL",
-            )
+        try:
+            await self._permit(transactional_id)
+        except Refusal as error:
             for batch in batches:
                 self.fail(batch, error)
             return []
         return batches
+
+    async def _permit(self, transactional_id: str) -> None:
+        if not await self.client.may_write_as(transactional_id):
+            raise Refusal(
+                Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                "the client may not use this transactional id; it needs a grant or an ACL",
+            )
 
     def _debt_s(self, batches: list[Batch]) -> float:
         debt_s = 0.0
@@ -238,6 +247,10 @@ class Producers:
         checked = check_records(batch.content, header, rules, now_ms)
         if rules.compression:
             checked = await recompressed(checked, rules)
+        # The producer id selects the transaction, whichever transactional id the request names.
+        joined = _open_transaction(batch, session)
+        if joined is not None and joined.transactional_id != batch.transactional_id:
+            await self._permit(joined.transactional_id)
         session.limits_payloads = not rules.has_own_max
         parts = []
         if delays.applies(session, header):
@@ -317,8 +330,15 @@ class Producers:
 def _transaction_of(batch: Batch, session: ProducerSession) -> int:
     if batch.has_delays:
         raise NotSupported("a transaction cannot have delayed records; send them without it")
-    producer = ProducerEpoch(batch.header.producer_id, batch.header.producer_epoch)
-    return session.transaction_of(producer) or NOT_OPEN
+    found = _open_transaction(batch, session)
+    return NOT_OPEN if found is None else found.transaction_id
+
+
+def _open_transaction(batch: Batch, session: ProducerSession) -> TransactionInfo | None:
+    header = batch.header
+    if not header.attributes & TRANSACTIONAL:
+        return None
+    return session.transaction_of(ProducerEpoch(header.producer_id, header.producer_epoch))
 
 
 def _check_duplicate(batch: Batch, session: ProducerSession, sequence_id: int) -> None:

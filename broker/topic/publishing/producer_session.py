@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from broker.api.requests import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
-from broker.api.transactions import ProducerEpoch
+from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.topic.publishing.confirmations import Confirmations
 from broker.topic.publishing.unordered_ids import Content
 from broker.topic.state.deduplication import Source
@@ -66,7 +66,7 @@ class PublishHost(Protocol):
 
     async def first_ordinal_of(self, receipt: Receipt) -> int: ...
 
-    def transaction_of(self, producer: ProducerEpoch) -> int: ...
+    def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None: ...
 
 
 Arrived = tuple[Receipt, Buffer, EntryHeader]
@@ -262,8 +262,8 @@ class ProducerSession:
         """Return where the original of a duplicate begins, or -1 if it was deleted."""
         return await self._host.first_ordinal_of(receipt)
 
-    def transaction_of(self, producer: ProducerEpoch) -> int:
-        """Return the id of this producer epoch's open transaction in this topic, or 0."""
+    def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None:
+        """Return this producer epoch's open transaction in this topic."""
         return self._host.transaction_of(producer)
 
     async def ready(self) -> None:

@@ -23,7 +23,7 @@ from broker.api.requests import (
     Pace,
     Receipt,
 )
-from broker.api.transactions import ProducerEpoch, Status
+from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.settings import BrokerLimits
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
@@ -654,9 +654,9 @@ class Publishing:
         self._state.checkpoint(refuse)  # it may be open at a newer owner
         return False
 
-    def transaction_of(self, producer: ProducerEpoch) -> int:
+    def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None:
         found = self._log.transactions.of_producer(producer)
-        return 0 if found is None else found.info.transaction_id
+        return None if found is None else found.info
 
     def _publish_later(
         self, session: ProducerSession, receipt: Receipt, batch: Buffer, header: EntryHeader

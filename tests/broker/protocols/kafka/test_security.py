@@ -10,8 +10,9 @@ import pytest
 from confluent_kafka import Producer
 
 from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.messages import cluster, groups, records
+from broker.protocols.kafka.messages import cluster, groups, records, transactions
 from broker.settings import AuthenticationLimits
+from magnetar.entry.kafka import TRANSACTIONAL
 from tests.broker.access.guarded import KEY, access, client, prepare
 from tests.broker.access.test_providers import users
 from tests.broker.peers.sites import eventually
@@ -212,3 +213,21 @@ async def test_a_transactional_id_needs_the_permission_to_produce_in_the_namespa
             errors.append((await raw.call(records.InitProducerIdRequest("id", 1_000))).error)
 
     assert errors == [Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED] * 2 + [0, 0]
+
+
+async def test_a_batch_needs_the_permission_for_the_transaction_that_it_joins(node):
+    await grant(node, "narrow", ["produce"], topic=f"{SALES}/t")
+    async with logged_in(node, "app") as app, logged_in(node, "narrow") as narrow:
+        began = await app.call(records.InitProducerIdRequest("id", 60_000))
+        producer = {"producer_id": began.producer_id, "producer_epoch": began.producer_epoch}
+        added = transactions.AddPartitionsToTxnRequest(
+            "id", *producer.values(), [transactions.TopicPartitions("t", [0])]
+        )
+        await app.call(added)
+        content = batch(b"x", attributes=TRANSACTIONAL, base_sequence=0, **producer)
+
+        refused = await narrow.produce("t", content)
+        stored = await app.produce("t", content)
+
+    assert refused.error == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert (stored.error, stored.base_offset) == (0, 0)
