@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import records, topics
 from magnetar import InitialPosition
+from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.test_publish_calls import calls_per_message, total
@@ -252,3 +255,25 @@ async def test_a_small_batch_costs_the_port_few_calls(raw):
 
     assert await raw.values("t")
     assert 20 < total(calls, "broker/protocols/kafka/") < 49
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "levels"),
+    [("gzip", 1, (1, 9)), ("lz4", 3, (9, 17)), ("zstd", 4, (-5, 3, 22))],
+)
+async def test_a_stronger_compression_level_stores_a_smaller_batch(raw, name, code, levels):
+    """Level 9 of lz4 is its default, which selects the fast compressor."""
+    words = [b"%d" % number**3 for number in range(300)]
+    value, sizes = b" ".join(Random(1).choices(words, k=3_000)), []
+    for level in levels:
+        configs = {"compression.type": name, f"compression.{name}.level": str(level)}
+        topic = f"level{level}"
+        assert not (await raw.create(topic, configs=configs)).error
+        assert not (await raw.produce(topic, batch(value))).error
+
+        stored = (await raw.fetch(topic)).records
+        assert kafka.header_of(stored).attributes & kafka.COMPRESSION == code
+        assert wire.values_in(stored) == {0: value}
+        sizes.append(len(stored))
+
+    assert sizes == sorted({*sizes}, reverse=True)

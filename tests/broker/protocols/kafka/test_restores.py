@@ -17,11 +17,13 @@ from magnetar import Client
 from magnetar.entry import kafka
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
+from tests.broker.protocols.kafka.test_share_groups import starts, take
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
 from tests.broker.service.administration.test_unclaimed_ledgers import with_messages
 from tests.chaos.traffic import read_log
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
 from tests.sim.kafka import wire
+from tests.sim.kafka.share_member import ACCEPT, ShareMember
 
 BROKER = BROKERS[0]
 
@@ -282,3 +284,33 @@ async def test_an_operator_adopts_transactional_messages_only_by_agreeing_to_ski
             assert await committed_values(raw) == ([b"plain", b"new"], await end_of(raw))
             await cluster.brokers[BROKER].broker.unload(cluster.loaded("t"))
         assert await read_log(cluster.service_url, "t") == [b"plain", b"new"]
+
+
+@pytest.mark.parametrize("accepted", [(2, 3), (0, 1, 2, 3)], ids=["only_lost", "all"])
+async def test_a_share_group_passes_the_gap_and_skips_no_record(cluster, accepted):
+    async def joined(raw) -> ShareMember:
+        member = ShareMember(raw.call, "m")
+        assert not (await member.heartbeat("t")).error
+        return member
+
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        member = await joined(raw)
+        await raw.produce("t", wire.batch(b"a", b"b"))
+        backup = await cluster.backup()
+        await cluster.loaded().log.managed.roll()
+        await raw.produce("t", wire.batch(b"lost", b"lost"))
+        await take(member, 4)
+        assert not await member.acknowledge(dict.fromkeys(accepted, ACCEPT))
+
+    async with cluster.restored(backup) as raw:
+        first = (await raw.produce("t", wire.batch(b"c", b"d", b"e"))).base_offset
+        assert first > 1 << 32
+        owed = {0: b"a", 1: b"b", first: b"c", first + 1: b"d", first + 2: b"e"}
+        owed = {at: value for at, value in owed.items() if at not in accepted}
+        assert await starts(raw) == [(min(owed), len(owed))]
+        member = await joined(raw)
+
+        assert {at: value for at, (value, _) in (await take(member, len(owed))).items()} == owed
+        assert not await member.acknowledge(dict.fromkeys(owed, ACCEPT))
+        assert await starts(raw) == [(first + 3, 0)]

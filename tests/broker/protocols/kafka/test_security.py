@@ -18,7 +18,9 @@ from tests.broker.access.test_providers import users
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
+from tests.broker.protocols.kafka.test_share_groups import WAIT_MS, take
 from tests.certificates import Authority
+from tests.sim.kafka.share_member import ACCEPT, ShareMember
 from tests.sim.kafka.wire import batch
 
 SALES = "shop/sales"
@@ -202,6 +204,36 @@ async def test_a_login_is_renewed_with_the_same_role_and_ends_with_its_token(nod
         assert (
             await renewed.log_in(user, password("root"))
         ).error == Code.SASL_AUTHENTICATION_FAILED
+
+
+async def test_the_records_of_a_share_member_whose_token_expires_go_to_another(node, monkeypatch):
+    """They are reserved for `consumer_return_ms`, and that delivery does not count."""
+    await grant(node, "member", ["consume"], namespace=SALES)
+    async with client(node, "boss") as boss:
+        await boss.admin.policies.set({"consumer_return_ms": 20}, namespace=SALES)
+    now_s = time.time()
+    async with (
+        logged_in(node, "app") as app,
+        logged_in(node, "member") as lasting,
+        connected(node.kafka_address) as expiring,
+    ):
+        await expiring.log_in(f"{SALES}/member", password("member", exp=now_s + 600))
+        first, second = ShareMember(expiring.call, "m1"), ShareMember(lasting.call, "m2")
+        for one in (first, second):
+            assert not (await one.heartbeat("t")).error
+        await app.produce("t", batch(b"a"))
+        assert await take(first, 1) == {0: (b"a", 1)}
+
+        monkeypatch.setattr(type(node.broker.clock), "wall_ms", lambda _: int(now_s + 700) * 1000)
+        await node.broker.parts.reauthorizer.reauthorize()
+        await app.produce("t", batch(b"b"))
+
+        assert await take(second, 2) == {0: (b"a", 1), 1: (b"b", 1)}
+        assert not await second.acknowledge({0: ACCEPT, 1: ACCEPT})
+        await app.produce("t", batch(b"c"))
+        with pytest.raises(ConnectionError):
+            await first.fetch(WAIT_MS)
+        assert await take(second, 1) == {2: (b"c", 1)}
 
 
 async def test_a_transactional_id_needs_the_permission_to_produce_in_the_namespace(node):
