@@ -1376,6 +1376,16 @@ CATALOG: tuple[Mutant, ...] = (
         workload="groups",
     ),
     _mutant(
+        "kafka_deletion_ignores_later_use",
+        "K12: a peer's deletion removes an offset that was committed after it",
+        (
+            "broker/features/groups/coordinator.py",
+            "is_used = name in self._groups or self._store.used_ms(name) >= proposal.reset_ms",
+            "is_used = name in self._groups",
+        ),
+        workload="groups",
+    ),
+    _mutant(
         "kafka_share_acceptance_confirmed_early",
         "K13: an acknowledgement is confirmed before it is durable",
         (

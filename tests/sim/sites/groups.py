@@ -25,6 +25,7 @@ from tests.sim.sites.world import FAULT_PHASE_S, Site, SitesWorld
 GROUP = "g"
 PARTITION = TopicName.parse(TOPIC).local
 COORDINATOR = TopicName.parse(topic_of(GROUP))
+PARTED_S = 8
 
 
 class Progress:
@@ -40,6 +41,7 @@ class Progress:
         self.read: set[int] = set()
         self.offsets: dict[str, int] = {}
         """The offset that each cluster's coordinator has last returned."""
+        self.has_offset: dict[str, bool] = {}
         self.violations: list[str] = []
 
     def unread_before(self, cluster: str, offset: int) -> list[int]:
@@ -108,11 +110,15 @@ class GroupsBroker(SiteBroker):
         coordinator, progress = topic.features.open(Groups).open_coordinator(), world.record
         commit = (await coordinator.offsets(GROUP)).get(PARTITION)
         offset = progress.offsets[name] = commit.offset if commit else 0
+        progress.has_offset[name] = commit is not None
         if not world.is_resetting and (skipped := progress.unread_before(name, offset)):
             progress.violations.append(f"K10 the offset {offset} in {name} skips {skipped[:5]}")
         if world.reset_to is not None and name == world.resetter:
             await self._commit(coordinator, world.reset_to)
             world.reset_to = None
+        elif name == world.deleter:
+            await coordinator.delete(GROUP)
+            world.deleter = ""
         elif name in world.readers and offset < len(log := progress.logs[name]):
             end = self._random.randint(offset + 1, min(offset + 12, len(log)))
             progress.read.update(log[at] for at in range(offset, end))
@@ -146,6 +152,8 @@ class GroupsWorld(SitesWorld):
         self.readers = ""
         """The clusters in which the group runs."""
         self.resetter, self.reset_to, self.is_resetting = "a", 0, False
+        self.deleter = ""
+        """The cluster that is about to delete the group."""
         for site in self._sites:
             site.policies = replace(site.policies, replicate_subscriptions=True)
 
@@ -170,6 +178,7 @@ class GroupsWorld(SitesWorld):
         await self._read_to_the_end()
         await self._reset()
         await self._read_to_the_end()
+        await self._use_after_deletion()
         return progress.violations[:10]
 
     async def _move(self, seconds: float) -> None:
@@ -200,3 +209,18 @@ class GroupsWorld(SitesWorld):
         )
         await asyncio.sleep(4)
         self.is_resetting = False
+
+    async def _use_after_deletion(self) -> None:
+        """Commit in one cluster before it learns that another has deleted the group."""
+        progress = self.record
+        deleter, user = self._chance.sample(progress.names, 2)
+        for other in progress.names.replace(deleter, ""):
+            self.part(deleter, other, PARTED_S)
+        self.deleter = deleter
+        await self._until("the group is deleted", lambda: not progress.has_offset[deleter])
+        await asyncio.sleep(PARTED_S / 2)
+        self.resetter, self.reset_to = user, len(progress.logs[user])
+        await self._until(
+            "K12 a group that was used after its deletion returns to all clusters",
+            lambda: all(progress.has_offset.values()),
+        )
