@@ -219,4 +219,17 @@ CATALOG = (
         sites=1,
         symptom="replaced before the maximum lag",
     ),
+    Mutant(
+        "future_timestamp_is_ignored",
+        "retention deletes a record before its timestamp has expired",
+        (
+            Change(
+                "broker/topic/retention/retention.py",
+                "is_ahead = first_kept is not None and info.ledger_id >= first_kept",
+                "is_ahead = False",
+            ),
+        ),
+        sites=1,
+        symptom="whose timestamp has not expired",
+    ),
 )

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 
 from broker.protocols.kafka.errors import Code
@@ -22,7 +22,14 @@ from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.lifecycle.checks import check_dead_letters
 from tests.lifecycle.model import BY_PATTERN, Options, Subscription, Topic, colour_of
 from tests.lifecycle.sites import KEY, Site
-from tests.lifecycle.steps.registry import open_subscriptions, open_topics, step, topics
+from tests.lifecycle.steps.registry import (
+    active_site,
+    open_subscriptions,
+    open_topics,
+    step,
+    topics,
+)
+from tests.lifecycle.steps.retaining import JUMPS_MS, MAX_AHEAD_MS, pass_time
 from tests.lifecycle.verdict import (
     LOST,
     MANUAL,
@@ -111,6 +118,51 @@ async def change_kafka_configs(world: World, topic: Topic) -> None:
         return (await client.call(IncrementalAlterConfigsRequest([changes]))).resources[0]
 
     await _at_leader(world.active, "root", name, alter)
+
+
+@asynccontextmanager
+async def _temporary_topic(site: Site, policies: dict[str, int]) -> AsyncIterator[TopicName]:
+    """Create a topic for one step, outside the model's namespace."""
+    name = TopicName.parse("persistent://public/default/temporary")
+    await site.admin.topics.create(name.full, 1)
+    await site.admin.policies.set(policies, topic=name.full)
+    await site.admin.topics.unload(name.full)  # it is loaded again with these policies
+    yield name
+    await site.admin.topics.delete(name.full, force=True)
+
+
+@step(0.6, active_site)
+async def publish_large_message(world: World, site: Site) -> None:
+    """Publish more than 8 MiB with the SDK, and fetch it after the topic is loaded again."""
+    value = world.random.randbytes(9 << 20)
+    policies = {"max_message_size_bytes": 10 << 20, "retention_minutes": -1}
+    async with _temporary_topic(site, policies) as name:
+        async with await site.operator.create_producer(
+            name.full, send_timeout_millis=0
+        ) as producer:
+            await producer.send(value)
+        await site.admin.topics.unload(name.full)
+        fetched = await _at_leader(site, "root", name, lambda x: x.fetch(name.local))
+        is_whole = wire.values_in(fetched.records) == {0: value}
+        require(is_whole, LOST, f"{name} lacks its large message")
+
+
+@step(1.5, lambda world: active_site(world) if world.clock.ahead_ms < MAX_AHEAD_MS else [])
+async def retain_future_timestamp(world: World, site: Site) -> None:
+    """Check that retention deletes an expired record, and keeps one whose timestamp is ahead."""
+    async with _temporary_topic(site, {"retention_minutes": 1}) as name:
+        for ahead_ms in (0, 30 * 60_000, 0):
+            content = wire.batch((world.clock.wall_ms() + ahead_ms, None, b"x", ()))
+            await _at_leader(site, "root", name, lambda x, one=content: x.produce(name.local, one))
+            await site.admin.topics.unload(name.full)  # so that each has its own ledger
+        await pass_time(world, JUMPS_MS[0])
+
+        async def start() -> int:
+            await site.maintain()
+            return (await _at_leader(site, "root", name, lambda x: x.offset(name.local, -2))).offset
+
+        await until(start, f"retention has deleted the expired record of {name}")
+        require(await start() == 1, LOST, f"{name} lacks a record whose timestamp has not expired")
 
 
 @dataclass
