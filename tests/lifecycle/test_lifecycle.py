@@ -8,7 +8,7 @@ from tests.lifecycle.mutant_catalog import CATALOG
 from tests.lifecycle.runner import run_seed
 from tests.sim.mutants import ROOT
 
-SEEDS = (1, 7, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (5, 6)))
+SEEDS = (1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (5, 6, 7)))
 """Two on one site, and two on two."""
 
 

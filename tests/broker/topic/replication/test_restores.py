@@ -56,6 +56,7 @@ async def test_a_failover_finds_nothing_missing_when_the_log_ends_with_a_gap(tmp
 
 
 @pytest.mark.parametrize("is_noticed", [False, True])
+@pytest.mark.extended
 async def test_new_messages_of_a_restored_origin_are_neither_duplicates_nor_acknowledged(
     tmp_path, is_noticed
 ):
@@ -81,6 +82,7 @@ async def test_new_messages_of_a_restored_origin_are_neither_duplicates_nor_ackn
 
 
 @pytest.mark.parametrize("metadata_only", [False, True])
+@pytest.mark.extended
 async def test_a_restored_standby_is_refilled(tmp_path, metadata_only):
     async with two_sites(tmp_path, max_ledger_entries=2, retention_minutes=-1) as (east, west):
         await east.publish("a")
@@ -143,6 +145,7 @@ async def test_messages_that_were_not_meant_for_the_peer_are_not_refilled(tmp_pa
         assert [link.dropped_messages for link in await east.links()] == [0]
 
 
+@pytest.mark.extended
 async def test_a_rebuilt_site_gets_its_own_former_messages_back(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         async with await east.client.create_producer(TOPIC) as producer:
@@ -166,6 +169,7 @@ async def test_a_rebuilt_site_gets_its_own_former_messages_back(tmp_path):
         assert not await west.backlog()
 
 
+@pytest.mark.extended
 async def test_delayed_messages_survive_the_restore_of_their_origin(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await publish_delayed(east, "early")

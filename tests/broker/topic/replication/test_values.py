@@ -104,6 +104,7 @@ async def added(name, folder, *everyone):
         await site.stop()
 
 
+@pytest.mark.extended
 async def test_a_compaction_at_one_site_makes_the_other_keep_the_values(tmp_path):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(east, **TEN)
@@ -119,6 +120,7 @@ async def test_a_compaction_at_one_site_makes_the_other_keep_the_values(tmp_path
 
 
 @pytest.mark.parametrize("compacts_first", [False, True])
+@pytest.mark.extended
 async def test_both_sites_keep_the_values_when_a_policy_is_removed(tmp_path, compacts_first):
     async with two_sites(tmp_path, compaction_threshold_bytes=1 << 40, **SHORT) as (east, west):
         await east.admin.policies.set({"replicate_subscriptions": False}, topic=TOPIC)
@@ -144,6 +146,7 @@ async def test_both_sites_keep_the_values_when_a_policy_is_removed(tmp_path, com
 
 
 @pytest.mark.parametrize("compaction_keys", [8, 1_000])
+@pytest.mark.extended
 async def test_values_that_a_site_has_deleted_return_without_duplicates(tmp_path, compaction_keys):
     limits = replace(LIMITS, compaction_keys=compaction_keys)
     async with two_sites(tmp_path, limits, **SHORT) as (east, west):
@@ -167,6 +170,7 @@ async def test_values_that_a_site_has_deleted_return_without_duplicates(tmp_path
 
 
 @pytest.mark.parametrize("together", [False, True])
+@pytest.mark.extended
 async def test_a_rebuilt_site_gets_the_latest_values_of_both_sites(tmp_path, together):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(west, w="1", both="1")
@@ -233,6 +237,7 @@ async def test_chunked_keyless_and_delayed_messages_reach_a_rebuilt_site(tmp_pat
         assert (await west.topic()).log.end_ordinal == 7
 
 
+@pytest.mark.extended
 async def test_a_restored_site_deletes_a_key_whose_tombstone_is_gone(tmp_path):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(east, gone="1", changed="1", same="1")
@@ -252,6 +257,7 @@ async def test_a_restored_site_deletes_a_key_whose_tombstone_is_gone(tmp_path):
         assert (await east.topic()).log.end_ordinal == 6
 
 
+@pytest.mark.extended
 async def test_a_lost_value_that_returns_does_not_replace_a_newer_one(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await put(east, first="1")
@@ -284,7 +290,8 @@ async def test_sites_that_wrote_a_key_at_once_agree_after_a_failover(tmp_path):
         assert await table(east) == await table(west) == {"first": "1", "k": "later"}
 
 
-@pytest.mark.parametrize("topology", ["mesh", pytest.param("ring", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("topology", ["mesh", "ring"])
+@pytest.mark.extended
 async def test_a_third_site_gets_each_value_once(tmp_path, topology):
     async with two_sites(tmp_path, **SHORT, replication_topology=topology) as (east, west):
         await put(east, a="1", b="1")
@@ -302,6 +309,7 @@ async def test_a_third_site_gets_each_value_once(tmp_path, topology):
             assert not (await north.fail_over()).gaps
 
 
+@pytest.mark.extended
 async def test_an_interrupted_transfer_continues(tmp_path, monkeypatch):
     limits = replace(LIMITS, replication=replace(LIMITS.replication, frame_bytes=1))
     async with two_sites(tmp_path, limits, **SHORT) as (east, west):
@@ -323,6 +331,7 @@ async def test_an_interrupted_transfer_continues(tmp_path, monkeypatch):
         assert len(frames) == (await west.topic()).log.end_ordinal == 10
 
 
+@pytest.mark.extended
 async def test_a_truncated_site_stays_empty_and_the_failover_says_so(tmp_path):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(east, **TEN)
@@ -336,6 +345,7 @@ async def test_a_truncated_site_stays_empty_and_the_failover_says_so(tmp_path):
         assert (await table(east), await table(west)) == (TEN, {})
 
 
+@pytest.mark.extended
 async def test_values_that_have_expired_at_one_site_are_neither_sent_nor_missed(
     tmp_path, monkeypatch
 ):
@@ -362,6 +372,7 @@ async def test_values_that_have_expired_at_one_site_are_neither_sent_nor_missed(
         assert (await table(east), await table(west)) == (TEN, {})
 
 
+@pytest.mark.extended
 async def test_a_site_that_starts_at_the_latest_message_gets_no_values(tmp_path):
     async with two_sites(tmp_path, **SHORT, replication_start="latest") as (east, west):
         await put(east, **TEN)
