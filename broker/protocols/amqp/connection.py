@@ -193,7 +193,8 @@ class AmqpConnection(asyncio.Protocol):
             async with asyncio.timeout(CLOSE_TIMEOUT_S / 3):
                 for channel in [*self._channels.values()]:
                     await channel.publishing.stored()
-        self._release()
+        if deletions := self._release():  # the client may reconnect, and declare them again
+            await asyncio.wait(deletions, timeout=CLOSE_TIMEOUT_S / 3)
         ids = self._method.ids if self._method else (0, 0)
         client.send(0, Method.CONNECTION_CLOSE, code, text, *ids)
         ends = Method.CONNECTION_CLOSE.prefix, Method.CONNECTION_CLOSE_OK.prefix

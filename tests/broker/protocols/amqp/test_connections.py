@@ -97,3 +97,13 @@ async def test_a_publisher_is_told_that_it_is_blocked_by_a_quota(node, monkeypat
         await worker.consume("q", no_ack=True)
         refused, _ = await asyncio.gather(raw.confirmed(), worker.receive(40))
         assert not refused and raw.notices[-1] is Method.CONNECTION_UNBLOCKED
+
+
+async def test_a_client_that_was_disconnected_for_an_error_finds_its_exclusive_queue_gone(node):
+    async with connected(node.amqp_address) as raw:
+        await raw.declare("mine", exclusive=True)
+        with pytest.raises(Closed, match="540"):
+            await raw.call(Method.BASIC_PUBLISH, 0, "", "mine", False, True)
+
+        topology = node.broker.exchanges.router.follower("public/default").current
+        assert topology.active("mine") is None
