@@ -93,7 +93,7 @@ chaos: bytecode zookeeper ## Break a real cluster under load (make chaos SEED=1 
 bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench
 
-bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (needs `scripts/system-packages peers`)
+bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (needs `scripts/system-packages peers` and micromamba)
 	@$(python) -m pip install --quiet --disable-pip-version-check --constraint constraints.txt -e '.[peers]'
 	@$(python) -m bench.peers
 
