@@ -185,6 +185,9 @@ class OwnedQueue:
         if (consumer is first and not self._leaving) or (
             consumer in self._consumers and not self.rules.single_active_consumer
         ):
+            if session.permits <= 0 and self.rules.queue_type == "quorum":
+                # In a classic queue, a full consumer keeps its place until a message passes it.
+                self.subscription.dispatcher.sender.picker.served(session)
             session.permits = 0
             session.add_permits(max(consumer.limit - session.delivered_messages, 0))
 

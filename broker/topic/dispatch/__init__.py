@@ -12,6 +12,7 @@ may be sent now.
 - `ordered_turn`: runs a turn for a subscription with key ordering.
 - `sender`: sends messages to a consumer, up to its capacity.
 - `picker`: picks the consumer for the next message.
+- `shares`: divides an entry among consumers.
 - `chunk_router`: sends all chunks of a message to one consumer.
 - `chunk_tracker`: drops repeated chunks, and keeps those of unfinished messages.
 - `ring`: the round-robin order of consumers.

@@ -29,6 +29,15 @@ def set_bits(mask: int) -> Sequence[int]:
     return found
 
 
+def by_rank(mask: int, selections: Iterable[int]) -> list[int]:
+    """Return a part of `mask` per selection, in which bit i selects the i-th set bit."""
+    first = (mask & -mask).bit_length() - 1
+    if mask.bit_count() == mask.bit_length() - first:
+        return [one << first for one in selections]
+    indexes = set_bits(mask)
+    return [sum(1 << indexes[rank] for rank in set_bits(one)) for one in selections]
+
+
 def in_order(masks: Iterable[int]) -> list[tuple[int, int]]:
     """Split disjoint bitmaps into pieces that can be processed in message order.
 

@@ -105,7 +105,7 @@ class RoundRobinPicker:
         self.join(successor)
 
     def offer(self, consumer: ConsumerSession) -> None:
-        if not consumer.closed:
+        if not consumer.closed and consumer.permits > 0:
             consumer.parked = False
             self.join(consumer)
 

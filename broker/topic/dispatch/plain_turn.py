@@ -1,4 +1,4 @@
-"""Dispatch without key ordering: each entry goes to the next consumer."""
+"""Dispatch without key ordering: each message goes to the next consumer."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.sender import Piece, Sender
 from broker.topic.log.priority_reader import PriorityReader
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.cursor import full_mask, lowest_bits
+from broker.topic.state.cursor import full_mask
 
 
 class PlainTurn:
@@ -42,6 +42,8 @@ class PlainTurn:
     def _serve_fresh(self) -> bool:
         """Send the log's next messages. Return False if the log or the capacity is exhausted."""
         sender = self._sender
+        if sender.is_queue and sender.reader.at_end:
+            return False  # a full consumer loses its place only if a message passes it
         consumer = sender.picker.first(sender.has_capacity)
         capacity = sender.fresh_capacity() if consumer is not None else 0
         if consumer is None or capacity <= 0:
@@ -54,14 +56,8 @@ class PlainTurn:
             self._queue_redelivered(entry, mask)
         elif mask and sender.may_be_chunk(entry):
             sender.unsent.appendleft(Piece(entry, mask, 0, "", None, True))
-        elif mask:
-            capacity = sender.throttle.affordable(entry, min(capacity, sender.last_capacity))
-            if mask.bit_count() > capacity and not consumer.whole_entries:
-                now = lowest_bits(mask, capacity)
-                sender.unsent.appendleft(Piece(entry, mask ^ now, 0, "", None, True))
-                mask = now
-            sender.send(consumer, entry, mask, 0, "", None)
-            sender.picker.served(consumer)
+        elif mask and (rest := sender.share(consumer, entry, mask, capacity, 0, "", None)):
+            sender.unsent.appendleft(Piece(entry, rest, 0, "", None, True))
         return True
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:

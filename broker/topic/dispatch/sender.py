@@ -18,6 +18,7 @@ from broker.topic.dispatch.masks import in_order
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.picker import ConsumerPicker
+from broker.topic.dispatch.shares import divide
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.throttle import DispatchThrottle
 from broker.topic.dispatch.waiting import Wait, Waiting
@@ -85,6 +86,9 @@ class SenderHost(Protocol):
     def reads_compacted(self) -> bool: ...
 
     @property
+    def is_queue(self) -> bool: ...
+
+    @property
     def policies(self) -> TopicPolicies: ...
 
     @property
@@ -132,6 +136,8 @@ class Sender:
         self.unsent: deque[Piece] = deque()
         """Messages read from the log but not yet sent."""
         self.has_untracked = False
+        self.is_queue = False
+        """Whether consumers take turns message by message, and redeliveries keep their order."""
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
@@ -162,6 +168,7 @@ class Sender:
         if self.host.is_reader or (self.host.reads_compacted and not self.host.durable):
             # Pulsar's readers acknowledge a batch only at the next one's first message, if any.
             self._consumer_bound = self._subscription_bound = NO_BOUND
+        self.is_queue = self.host.is_queue
         self.budget = budget
         self.reading = False
 
@@ -312,12 +319,13 @@ class Sender:
             return self._next_by_priority()
         pieces = self.redeliveries or self.unsent or None
         entry = self.waiting.first_in_turn() if self.waiting.entries else None
-        if pieces is not None and self.mode.in_order:
+        keeps_order = self.mode.in_order or self.is_queue
+        if pieces is not None and keeps_order:
             if self.unsent and self.unsent[0].ordinal < pieces[0].ordinal:
                 pieces = self.unsent
             if entry is not None and entry.turn_ordinal > pieces[0].ordinal:
                 return pieces
-        if entry is None or (self.redeliveries and not self.mode.in_order):
+        if entry is None or (self.redeliveries and not keeps_order):
             return pieces
         body = self.cache.get(entry.key)
         if body is None:
@@ -341,21 +349,29 @@ class Sender:
             if (entry := self.waiting.first_in_turn()) is None:
                 return pieces
             priority = self.waiting.turn_priority
-            # A redelivery wins a tie.
-            if pieces and (pieces[0].entry.priority, not pieces[0].fresh) > (priority, False):
+            if pieces and self._goes_first(pieces[0], priority, entry.key):
                 return pieces
             if (body := self.cache.get(entry.key)) is None:
                 self.reading = True
                 return None
             if priorities_of(body):
                 body = PrioritizedEntry(body, priority)
-            parts = self.waiting.take_turn(entry, ~body.unselected if priority else -1)
-            self.redeliveries.extendleft(
+            found = [
                 Piece(body, part.mask, part.redelivered, part.reason, entry.keys, False)
-                for part in reversed(parts)
-            )
+                for part in self.waiting.take_turn(entry, ~body.unselected if priority else -1)
+            ]
+            queued = self.redeliveries
+            while queued and (queued[0].key, queued[0].entry.priority) == (entry.key, priority):
+                found.append(queued.popleft())
+            queued.extendleft(reversed(self.in_message_order(found)))
             if entry.key not in self.waiting:
                 self.cache.drop(entry.key)
+
+    def _goes_first(self, piece: Piece, priority: int, key: Key) -> bool:
+        """Return whether a piece is sent before the waiting messages of this priority and entry."""
+        if piece.entry.priority != priority:
+            return piece.entry.priority > priority
+        return not piece.fresh and (piece.key < key or not self.is_queue)
 
     def put_back_redeliveries(self) -> None:
         """Let the queued redeliveries wait again, so that earlier messages that return go first."""
@@ -371,7 +387,7 @@ class Sender:
 
         If the subscription's type does not require ordered delivery, return the pieces unchanged.
         """
-        if not self.mode.in_order or len(pieces) < 2:
+        if len(pieces) < 2 or not (self.mode.in_order or self.is_queue):
             return pieces
         runs = in_order([piece.mask for piece in pieces])
         return [pieces[place]._replace(mask=run) for place, run in runs]
@@ -385,41 +401,67 @@ class Sender:
         return self._chunks.consumer_for(entry, picked, self.is_writable)
 
     def serve(self, pieces: deque[Piece], outcomes: OutcomeHandler) -> bool:
-        """Send the next consumer as many messages from `pieces[0]` as it can take.
+        """Send messages from `pieces[0]` to the next consumers.
 
         Return False if no consumer has capacity, or if a limit of the subscription is reached.
         """
         consumer = self.picker.first(self.has_capacity)
         if consumer is None:
             return False
-        piece, capacity = pieces[0], self.last_capacity
+        piece, limit = pieces[0], NO_BOUND
         if piece.fresh:
             # A new message must not block the redeliveries behind it.
             minimum = 1 if self.redeliveries or self.waiting.first_in_turn() is not None else 0
-            capacity = min(capacity, max(self.fresh_capacity(), minimum))
-            if capacity <= 0:
+            if (limit := max(self.fresh_capacity(), minimum)) <= 0:
                 return False
         entry = piece.entry
         mask = self.deliverable(entry, piece.mask)
         if self.host.counts.pending:
             history = History(piece.redelivered, reason=piece.reason)
             mask = outcomes.hold_pending(entry, mask, piece.keys, history)
-        rest, capacity = 0, self.throttle.affordable(entry, capacity)
         if mask and self.may_be_chunk(entry):
             consumer = self.chunk_consumer(entry, consumer)
             if consumer is None:
                 return False
-        if mask.bit_count() > capacity and not consumer.whole_entries:
-            taken = lowest_bits(mask, capacity)
-            mask, rest = taken, mask ^ taken
-        if mask:
-            self.send(consumer, entry, mask, piece.redelivered, piece.reason, piece.keys)
-            self.picker.served(consumer)
-        if rest:
+        if mask and (
+            rest := self.share(
+                consumer, entry, mask, limit, piece.redelivered, piece.reason, piece.keys
+            )
+        ):
             pieces[0] = piece._replace(mask=rest)
         else:
             pieces.popleft()
         return True
+
+    def share(
+        self,
+        first: ConsumerSession,
+        entry: StoredEntry,
+        mask: int,
+        limit: int,
+        redelivered: int,
+        reason: str,
+        keys: Sequence[str | None] | None,
+    ) -> int:
+        """Send up to `limit` of these messages, and return a bitmap of the others.
+
+        `first` is the consumer that the picker has just returned. Each consumer gets one delivery.
+        """
+        limit = self.throttle.affordable(entry, limit)
+        capacity = min(limit, self.last_capacity)
+        if first.whole_entries:
+            now = mask
+        elif not self.is_queue or min(mask.bit_count(), capacity) == 1:
+            now = lowest_bits(mask, capacity)
+        else:
+            for consumer, part in divide(self.picker, self.capacity, mask, limit, 1).items():
+                if not consumer.closed:  # sending to another one may have ended its connection
+                    self.send(consumer, entry, part, redelivered, reason, keys)
+                    mask ^= part
+            return mask
+        self.send(first, entry, now, redelivered, reason, keys)
+        self.picker.served(first)
+        return mask ^ now
 
     def send(
         self,

@@ -357,6 +357,11 @@ class Subscription:
         return (self.overrides or self._host).policies
 
     @property
+    def is_queue(self) -> bool:
+        """Whether a queue's rules apply to the subscription."""
+        return self.overrides is not None
+
+    @property
     def dead_letters(self) -> DeadLetters:
         return (self.overrides or self._host).dead_letters
 
