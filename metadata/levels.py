@@ -91,6 +91,8 @@ ACCESS_KEYS: Final = 13
 """The format version that adds the access keys of stored users."""
 ACLS: Final = 13
 """The format version from which namespaces store ACLs, and brokers obey them."""
+PATTERN_PERMISSIONS: Final = 13
+"""The format version from which namespaces store RabbitMQ's permissions."""
 TENANT_LIMITS: Final = 13
 """The format version from which tenants store limits, and brokers obey them."""
 RELEASE_TIMES: Final = 13

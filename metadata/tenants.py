@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from magnetar.admin.acl_values import Acl
+from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.errors import InvalidFrame
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
@@ -58,6 +58,7 @@ class NamespaceRecord:
     its predecessor.
     """
     acls: tuple[Acl, ...] = ()
+    pattern_permissions: tuple[PatternPermission, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +111,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
         }
         for one in record.grants
     ]
+    patterns: list[Json] = [*map(pattern_fields, record.pattern_permissions)]
     return encode_record(
         {
             "tenant": record.tenant,
@@ -118,6 +120,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             **({"grants": grants} if grants else {}),  # release 0.1.0 preserves this field
             **({"created_ms": record.created_ms} if record.created_ms else {}),
             **({"acls": [*map(acl_fields, record.acls)]} if record.acls else {}),
+            **({"pattern_permissions": patterns} if patterns else {}),
         },
         record.unknown_fields,
     )
@@ -130,6 +133,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
     """
     reader = RecordReader("namespace", value)
     created_ms, acls = reader.number("created_ms", 0), tuple(map(_acl, reader.items("acls")))
+    patterns = tuple(map(_pattern_permission, reader.items("pattern_permissions")))
     return NamespaceRecord(
         reader.text("tenant"),
         reader.text("name"),
@@ -138,6 +142,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         reader.rest(),
         created_ms,
         acls,
+        patterns,
     )
 
 
@@ -151,6 +156,17 @@ def _acl(fields: Any) -> Acl:
     if not isinstance(fields, list) or [*map(type, fields)] != [str] * 7:
         raise InvalidFrame("a stored ACL is not a list of seven strings")
     return Acl(*fields)
+
+
+def pattern_fields(permission: PatternPermission) -> Json:
+    """Return the stored form of a pattern permission."""
+    return [permission.role, permission.configure, permission.write, permission.read]
+
+
+def _pattern_permission(fields: Any) -> PatternPermission:
+    if not isinstance(fields, list) or [*map(type, fields)] != [str] * 4:
+        raise InvalidFrame("a stored pattern permission is not a list of four strings")
+    return PatternPermission(*fields)
 
 
 def _grant(fields: Any) -> Grant:

@@ -14,6 +14,7 @@ Modules, in reading order:
 - `permissions`: grants and revokes permissions
 - `acls`: creates, lists and deletes ACLs
 - `acl_index`: finds the ACLs that apply to a request
+- `pattern_permissions`: stores and matches RabbitMQ's permissions
 - `roles`: validates role names
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users

@@ -68,7 +68,7 @@ class AclAdministration:
     async def list(self, namespace: str, wanted: AclFilter) -> tuple[Acl, ...]:
         """Return the sorted ACLs that match the filter."""
         _check_filter(wanted)
-        tenant, name = _split(namespace)
+        tenant, name = split_namespace(namespace)
         try:
             record, _ = await self._namespaces.get(tenant, name)
         except NotFound:
@@ -87,7 +87,7 @@ class AclAdministration:
         self, namespace: str, change: Callable[[tuple[Acl, ...]], tuple[Acl, ...]]
     ) -> tuple[Acl, ...]:
         """Apply a change, and return the ACLs from before it."""
-        tenant, name = _split(namespace)
+        tenant, name = split_namespace(namespace)
 
         async def attempt() -> tuple[Acl, ...]:
             try:
@@ -158,6 +158,7 @@ def _matches(acl: Acl, wanted: AclFilter) -> bool:
     return not wanted.name or acl.name in (wanted.name, ANY)
 
 
-def _split(namespace: str) -> tuple[str, str]:
+def split_namespace(namespace: str) -> tuple[str, str]:
+    """Return the two parts of tenant/namespace. Raises InvalidTopicName."""
     name = TopicName.parse(f"{namespace}/any")
     return name.tenant, name.namespace

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from magnetar.admin.acl_values import PatternPermission
 from magnetar.errors import NotFound
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
@@ -18,10 +19,12 @@ MAX_CACHED: Final = 50_000
 
 
 class NamespacePermissions(NamedTuple):
-    """The grants and ACLs of a namespace. `acls` is None if it has no ACL."""
+    """The permissions in a namespace. `acls` is None if it has no ACL."""
 
     grants: tuple[Grant, ...] = ()
     acls: AclIndex | None = None
+    patterns: Mapping[str, PatternPermission] = {}
+    """The pattern permissions, by role."""
 
 
 class GrantCache:
@@ -64,7 +67,7 @@ class GrantCache:
         return (await self.permissions(tenant, name)).grants
 
     async def permissions(self, tenant: str, name: str) -> NamespacePermissions:
-        """Return the grants and ACLs of a namespace."""
+        """Return the grants, ACLs and pattern permissions of a namespace."""
 
         async def read() -> NamespacePermissions:
             try:
@@ -72,7 +75,8 @@ class GrantCache:
             except NotFound:
                 return NamespacePermissions()
             acls = AclIndex(record.acls) if record.acls else None
-            return NamespacePermissions(record.grants, acls)
+            patterns = {one.role: one for one in record.pattern_permissions}
+            return NamespacePermissions(record.grants, acls, patterns)
 
         return await self._grants.get(
             f"{tenant}/{name}",

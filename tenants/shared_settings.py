@@ -35,6 +35,8 @@ from tenants.policies import SETTINGS, Level, checked_from_store
 POLICY: Final = "policy "
 _GRANT: Final = "grant "
 _ACL: Final = "acl "
+_PATTERNS: Final = f"{_ACL}patterns "
+"""A role's pattern permission. Older releases drop it like an ACL, so it is merged like one."""
 _SHARES_ACLS: Final = "shares_acls"
 """The field of a namespace record that says that its stamps of ACLs are valid.
 
@@ -258,6 +260,7 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
         **{POLICY + name: value for name, value in record.get("policies", {}).items()},
         **{_grant_key(one["role"], one["topic"]): one for one in record.get("grants", ())},
         **{_ACL + _digest(json.dumps(one)): one for one in record.get("acls", ())},
+        **{_PATTERNS + _digest(one[0]): one for one in record.get("pattern_permissions", ())},
     }
 
 
@@ -301,7 +304,7 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
     fields: dict[str, Any] = {
         field: value
         for field, value in record.items()
-        if field not in (*_TENANT_FIELDS, "policies", "grants", "acls")
+        if field not in (*_TENANT_FIELDS, "policies", "grants", "acls", "pattern_permissions")
     } | {STAMPS: stamps}
     for key, value in values.items():
         if value is not None and key.startswith(POLICY):
@@ -311,7 +314,8 @@ def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) 
         elif key.startswith(_ACL):
             fields[_SHARES_ACLS] = True
             if value:
-                fields.setdefault("acls", []).append(value)
+                field = "pattern_permissions" if key.startswith(_PATTERNS) else "acls"
+                fields.setdefault(field, []).append(value)
         elif value is not None and key in _TENANT_FIELDS:
             fields[key] = value
     encoded = encode_record(fields)

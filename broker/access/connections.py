@@ -152,8 +152,10 @@ class ConnectionRegister:
 
         Anybody can name a namespace, so the name alone must not take one of a tenant's connections.
         """
-        is_allowed = await self._access.allows(principal, LOOKUP, namespace)
-        return namespace.tenant if is_allowed else ""
+        for operation in (LOOKUP, "exchanges.list"):
+            if await self._access.allows(principal, operation, namespace):
+                return namespace.tenant
+        return ""
 
     def admit(self, connection: Connection, principal: Principal, tenant: str = "") -> None:
         """Count a connection that has logged in, and end its socket when its credentials end.

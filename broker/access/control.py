@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
-from broker.access import acl_rules
+from broker.access import acl_rules, pattern_rules
 from broker.access.authenticator import Authenticator, credentials_of
 from broker.access.authorizer import Authorizer
 from broker.access.refusals import Refusals
@@ -25,6 +25,7 @@ from broker.access.signatures import Signatures, Signed
 from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import NotPermitted, Principal
 from broker.settings import AuthenticationLimits
+from magnetar.admin.acl_values import PatternPermission
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
@@ -44,6 +45,8 @@ if TYPE_CHECKING:  # without access control, PyJWT is not imported
 ALL_TENANTS: Final = "*"
 TopicFilter = Callable[[str], bool]
 """Returns whether a caller may see the topic with this full name."""
+QueueFinder = Callable[[TopicName], Awaitable[str]]
+"""Returns the name of the queue whose messages a topic stores, or "" for any other topic."""
 
 
 class AccessControl:
@@ -70,6 +73,8 @@ class AccessControl:
         scram: ScramGuard | None = None,
         signatures: Signatures | None = None,
     ) -> None:
+        self.find_queue: QueueFinder | None = None
+        """Without it, pattern permissions apply only to requests that name a queue."""
         self._signatures = signatures
         self._users = users
         self._authorizer = authorizer
@@ -275,12 +280,12 @@ class AccessControl:
         if self._grants_cache is None or principal.is_broker:
             return None
         try:
-            _, index = await self._grants_cache.permissions(resource.tenant, resource.namespace)
+            found = await self._grants_cache.permissions(resource.tenant, resource.namespace)
         except MagnetarError:
             if self._enforced:
                 raise
             return None
-        principal = principal.current
+        principal, index = principal.current, found.acls
         if index is None or principal.names_in("") & self._superusers:
             return None
         return index.of(principal.names_in(resource.tenant), principal.host)
@@ -341,12 +346,13 @@ class AccessControl:
         role, authorizer = principal.role, self._authorizer
         roles = principal.names_in(resource.tenant)
         grants: tuple[Grant, ...] = ()
-        acls = None
+        acls, patterns = None, []
         if resource.namespace:
-            grants, index = await self._grants_cache.permissions(
+            grants, index, by_role = await self._grants_cache.permissions(
                 resource.tenant, resource.namespace
             )
             acls = None if index is None else index.of(roles, principal.host)
+            patterns = [by_role[one] for one in sorted(roles & by_role.keys())] if by_role else []
         if acls is not None and (denied := acl_rules.denied(acls, operation, resource)):
             return NotPermitted(acl_rules.denial_message(role, denied, resource))
         decision = authorizer and await authorizer.decide(principal, need, operation, resource)
@@ -365,6 +371,8 @@ class AccessControl:
         missing = [one for one in required if acls is None or not acl_rules.is_allowed(acls, one)]
         if required and not missing:
             return await self._refusal_to_delete(role, operation, resource)
+        if patterns and (wanted := await self._required_pattern(operation, resource)):
+            return _pattern_refusal(role, wanted, patterns, resource)
         by_acl = ""
         if missing and (acls is not None or not resource.topic) and missing[0].name is not None:
             by_acl = acl_rules.allowing_command(principal.name, missing[0], resource)
@@ -376,6 +384,17 @@ class AccessControl:
                 f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}{by_acl}"
             )
         return NotPermitted(_missing(role, need, resource, grants) + by_acl)
+
+    async def _required_pattern(
+        self, operation: str, resource: Resource
+    ) -> pattern_rules.Required | None:
+        """Return None if no pattern allows the request, as on a topic that is not a queue."""
+        if resource.routing_name or not resource.topic:
+            return pattern_rules.on_name(operation, resource)
+        if self.find_queue is None or not pattern_rules.on_topic(operation, resource, ""):
+            return None
+        queue = await self.find_queue(TopicName.parse(resource.topic))
+        return pattern_rules.on_topic(operation, resource, queue) if queue else None
 
     def _replicates(self, roles: Collection[str], tenant: str) -> bool:
         return any(
@@ -403,6 +422,14 @@ class AccessControl:
                 f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it"
             )
         return None
+
+
+def _pattern_refusal(
+    role: str, wanted: pattern_rules.Required, held: list[PatternPermission], resource: Resource
+) -> NotPermitted | None:
+    if wanted.is_met_by(held):
+        return None
+    return NotPermitted(pattern_rules.refusal_message(role, wanted, held[0], resource))
 
 
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:

@@ -190,6 +190,10 @@ class Resource:
     """Whether `topic` stands for an MQTT topic filter. Only then does a grant on one apply."""
     is_kafka_cluster: bool = field(default=False, kw_only=True)
     """Whether the ACLs on the cluster apply, instead of those on the namespace's topics."""
+    routing_name: str = field(default="", kw_only=True)
+    """The exchange or queue that the request names, as pattern permissions match it."""
+    pattern_kind: str = field(default="", kw_only=True)
+    """The pattern that must match that name, if it is not the one of `pattern_rules`."""
 
     @classmethod
     def of(cls, name: TopicName, subscription: str = "", *, is_fixed: bool = False) -> Self:
@@ -211,6 +215,10 @@ class Resource:
     def requiring(self, acl_operation: str) -> Self:
         """Return this resource for a request that requires another ACL operation than usual."""
         return replace(self, acl_operation=acl_operation) if acl_operation else self
+
+    def matched_by(self, pattern_kind: str) -> Self:
+        """Return this resource for a request that requires another pattern than usual."""
+        return replace(self, pattern_kind=pattern_kind) if pattern_kind else self
 
     @classmethod
     def named(

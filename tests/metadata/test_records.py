@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from magnetar.admin.acl_values import Acl
+from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import InvalidArgument, InvalidFrame, InvalidTopicName, NotSupported
 from magnetar.ids import BookieId, BrokerId, EntryId, LedgerId
@@ -242,6 +242,11 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "namespace_acls": (
         NamespaceRecord("acme", "billing", acls=(
             Acl("User:app", "read", "topic", "bills-", "prefixed", "deny", "10.0.0.1"),)),
+        encode_namespace, decode_namespace,
+    ),
+    "namespace_patterns": (
+        NamespaceRecord("acme", "billing", pattern_permissions=(
+            PatternPermission("app", "^bills-", "^amq.default$", ""),)),
         encode_namespace, decode_namespace,
     ),
     "policies": (

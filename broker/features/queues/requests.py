@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from broker.access.pattern_rules import ANY_PATTERN, DEFAULT_EXCHANGE
 from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
 from broker.api.connection import RevocableSession
 from broker.api.requests import NotPermitted, Principal
@@ -25,7 +26,13 @@ from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
-from broker.features.queues.routing.names import exchange_topic, named_topic, topology_topic
+from broker.features.queues.routing.names import (
+    exchange_topic,
+    named_topic,
+    queue_name,
+    queue_topic,
+    topology_topic,
+)
 from broker.features.queues.routing.table import decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import BUILT_IN, Topology
 from broker.features.queues.routing.values import (
@@ -41,16 +48,21 @@ from broker.features.queues.routing.values import (
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
 from magnetar.errors import (
+    ConnectionFailed,
     InvalidArgument,
     MessageTooLarge,
     OperationTimeout,
     ResourceNotFound,
     TopicNotFound,
 )
+from magnetar.topic import TopicName
+from tenants import pattern_permissions as patterns
 from tenants.acl_index import WRITE
 from tenants.errors import NamespaceNotFound
 
 MAX_ARGUMENTS_BYTES: Final = 16 << 10
+FIND_TIMEOUT_S: Final = 2.0
+"""Short, because the revocation of other clients waits for a check of permissions."""
 RETRY_S: Final = 0.01
 GENERATED_PREFIX: Final = "amq.gen-"
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
@@ -68,6 +80,7 @@ class ExchangeRequests:
         self._random = context.random
         self._timeout_s = context.settings.exchanges.timeout_s
         self.router = router
+        self._access.find_queue = self._find_queue
 
     @asynccontextmanager
     async def in_time(self) -> AsyncIterator[None]:
@@ -98,12 +111,28 @@ class ExchangeRequests:
     async def stored_topology(self, principal: Principal, namespace: str) -> Topology:
         """Like `topology`, for a caller that authorizes the parts that it uses."""
         await self.open_namespace(principal, namespace)
+        return await self._declared(namespace)
+
+    async def _declared(self, namespace: str) -> Topology:
+        """Return the topology without creating its topic. A missing namespace has an empty one."""
         try:
             await self._context.leaders.describe(topology_topic(namespace))
         except TopicNotFound:
             return Topology()
         async with self.in_time():
             return await self.router.topology(namespace)
+
+    async def _find_queue(self, topic: TopicName) -> str:
+        namespace = f"{topic.tenant}/{topic.namespace}"
+        try:
+            async with asyncio.timeout(FIND_TIMEOUT_S):
+                queue = (await self._declared(namespace)).active(queue_name(topic))
+        except TimeoutError:
+            raise ConnectionFailed(
+                f"cannot check the permission now: the queues of {namespace} are not loaded; try"
+                " again"
+            ) from None
+        return queue.name if queue and queue_topic(namespace, queue) == topic else ""
 
     async def _update(
         self, namespace: str, change: Change, conditions: Conditions | None = None
@@ -113,28 +142,35 @@ class ExchangeRequests:
             return (await follower.call(update_request(change, conditions))).messages
 
     async def _on_exchange(
-        self, principal: Principal, operation: str, namespace: str, name: str
+        self, principal: Principal, operation: str, namespace: str, name: str, pattern: str = ""
     ) -> None:
         short_string(name)
-        await self._access.check(principal, operation, Resource.of(exchange_topic(namespace, name)))
+        resource = exchange_resource(namespace, name).matched_by(pattern)
+        await self._access.check(principal, operation, resource)
 
     async def _on_queue(
-        self, principal: Principal, operation: str, namespace: str, name: str
+        self, principal: Principal, operation: str, namespace: str, name: str, pattern: str = ""
     ) -> None:
         short_string(name)
         if not name or name.startswith(DELAYED_PREFIX):
             raise ResourceNotFound(f"no queue {quoted(name)}; declare it first")
-        await self._access.check(principal, operation, queue_resource(namespace, name))
+        resource = queue_resource(namespace, name).matched_by(pattern)
+        await self._access.check(principal, operation, resource)
 
     async def _may_publish(
-        self, principal: Principal, namespace: str, exchange: str, key: str | None
+        self,
+        principal: Principal,
+        namespace: str,
+        exchange: str,
+        key: str | None,
+        pattern: str = "",
     ) -> None:
         if exchange:
-            await self._on_exchange(principal, PRODUCE, namespace, exchange)
-        elif key is not None and key.startswith(REPLY_PREFIX):
-            await self._on_queue(principal, PRODUCE, namespace, key)
-        else:
-            await self._access.check(principal, PRODUCE, publish_resource(namespace, key))
+            await self._on_exchange(principal, PRODUCE, namespace, exchange, pattern)
+            return
+        is_reply = key is not None and key.startswith(REPLY_PREFIX)
+        resource = publish_resource(namespace, REPLY_TO if is_reply else key)
+        await self._access.check(principal, PRODUCE, resource.matched_by(pattern))
 
     # --- exchanges
 
@@ -158,18 +194,29 @@ class ExchangeRequests:
         _check_arguments(wanted.arguments)
         _ = wanted.match_type
         if wanted.alternate is not None:
-            await self._may_publish(principal, namespace, wanted.alternate, None)
+            await self._check_alternate(principal, namespace, wanted.name, wanted.alternate)
         if wanted.name and wanted.name in BUILT_IN:
             BUILT_IN[wanted.name].check_same(wanted)
             return
         _check_not_reserved("an exchange", wanted.name)
+
+    async def _check_alternate(
+        self, principal: Principal, namespace: str, name: str, alternate: str
+    ) -> None:
+        """As in RabbitMQ, patterns must allow the alternate exchange only if that is new."""
+        found = (await self._declared(namespace)).exchanges.get(name) if self._access.on else None
+        pattern = ANY_PATTERN if found and found.alternate == alternate else ""
+        await self._on_exchange(
+            principal, "exchanges.declare", namespace, name, pattern or patterns.READ
+        )
+        await self._may_publish(principal, namespace, alternate, None, pattern)
 
     async def delete_exchange(
         self, principal: Principal, namespace: str, name: str, *, if_unused: bool = False
     ) -> None:
         """Delete an exchange, if it exists, with its bindings and its delayed messages."""
         for operation in (PRODUCE, "exchanges.delete"):
-            await self._on_exchange(principal, operation, namespace, name)
+            await self._on_exchange(principal, operation, namespace, name, patterns.CONFIGURE)
         _check_not_reserved("an exchange", name)
         await self._update(namespace, Change(Exchange(name), True), Conditions(if_unused=if_unused))
 
@@ -199,7 +246,7 @@ class ExchangeRequests:
         await self._on_exchange(principal, "exchanges.bind", namespace, binding.source)
         on_destination = self._on_exchange if binding.to_exchange else self._on_queue
         operation = PRODUCE if binding.to_exchange else CONSUME
-        await on_destination(principal, operation, namespace, binding.destination)
+        await on_destination(principal, operation, namespace, binding.destination, patterns.WRITE)
         short_string(binding.routing_key)
         _check_arguments(binding.arguments)
         binding = binding._replace(arguments=encode_table(decode_table(binding.arguments)))
@@ -216,22 +263,13 @@ class ExchangeRequests:
     async def check_queue(
         self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False
     ) -> None:
-        """Check a declaration's permissions and values."""
-        if not is_generated:
-            _check_not_reserved("a queue", wanted.name, GENERATED_PREFIX)
-        await self._on_queue(principal, "queues.declare", namespace, wanted.name)
-        _check_arguments(wanted.arguments)
-        if (exchange := wanted.rules.dead_letter_exchange) is not None:
-            await self._on_queue(principal, CONSUME, namespace, wanted.name)
-            key = wanted.rules.dead_letter_routing_key
-            await self._may_publish(principal, namespace, exchange, key)
-            if exchange:
-                await self._check_any_queue(principal, namespace)
+        """Check a declaration's permissions and values, and that its topic may be used."""
+        await self.check_declaration(principal, namespace, wanted, is_generated=is_generated)
         async with self.in_time():
             topic = named_topic(namespace, wanted.name)
             if wanted.is_temporary:
                 return
-            resource = Resource.of(topic)
+            resource = Resource.of(topic)  # no pattern allows a topic to become a queue
             if not await self._access.allows(principal, CONSUME, resource) and (
                 await self._is_plain_topic(namespace, wanted.name)
             ):
@@ -239,7 +277,28 @@ class ExchangeRequests:
             if (await self._resolver.resolve(topic)).auto_create_topics:
                 return
             if (await self.router.topology(namespace)).active(wanted.name) is None:
-                await self._access.check(principal, "topics.create", resource)
+                creating = queue_resource(namespace, wanted.name).matched_by(patterns.CONFIGURE)
+                await self._access.check(principal, "topics.create", creating)
+
+    async def check_declaration(
+        self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False
+    ) -> None:
+        """The part of `check_queue` for which the namespace need not exist."""
+        if not is_generated:
+            _check_not_reserved("a queue", wanted.name, GENERATED_PREFIX)
+        pattern = ANY_PATTERN if wanted.name.startswith(REPLY_PREFIX) else ""
+        await self._on_queue(principal, "queues.declare", namespace, wanted.name, pattern)
+        _check_arguments(wanted.arguments)
+        if (exchange := wanted.rules.dead_letter_exchange) is None:
+            return
+        found = (await self._declared(namespace)).active(wanted.name) if self._access.on else None
+        if found and decode_table(found.arguments).get("x-dead-letter-exchange") == exchange:
+            pattern = ANY_PATTERN  # as in RabbitMQ, patterns must allow it only for a new queue
+        await self._on_queue(principal, CONSUME, namespace, wanted.name, pattern)
+        key = wanted.rules.dead_letter_routing_key
+        await self._may_publish(principal, namespace, exchange, key, pattern)
+        if exchange:
+            await self._check_any_queue(principal, namespace)
 
     async def _is_plain_topic(self, namespace: str, name: str) -> bool:
         """Return whether a topic of this name exists, and is not a queue."""
@@ -425,13 +484,21 @@ def check_size(size_bytes: int, max_bytes: int) -> None:
 
 def publish_resource(namespace: str, key: str | None) -> Resource:
     """The default exchange needs the permission for the queue, or for all if there is no key."""
-    return Resource.of(named_topic(namespace, key)) if key else Resource.named(namespace=namespace)
+    found = Resource.of(named_topic(namespace, key)) if key else Resource.named(namespace=namespace)
+    return replace(found, routing_name=DEFAULT_EXCHANGE)
+
+
+def exchange_resource(namespace: str, exchange: str) -> Resource:
+    """Return what stands for an exchange in permissions."""
+    found = Resource.of(exchange_topic(namespace, exchange))
+    return replace(found, routing_name=exchange or DEFAULT_EXCHANGE)
 
 
 def queue_resource(namespace: str, queue: str) -> Resource:
     """All queues for direct replies have one name in grants."""
     name = REPLY_TO if queue.startswith(REPLY_PREFIX) else queue
-    return Resource.of(named_topic(namespace, name), SUBSCRIPTION, is_fixed=True)
+    found = Resource.of(named_topic(namespace, name), SUBSCRIPTION, is_fixed=True)
+    return replace(found, routing_name=name)
 
 
 def _for_queue(queue: str, operation: str) -> str:

@@ -52,6 +52,7 @@ from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
+from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
@@ -137,6 +138,7 @@ def administration_of(
         NamespaceDeletion(broker, tenants, topics.topics),
         PermissionAdministration(store),
         AclAdministration(store, broker.parts.site.level),
+        PatternAdministration(store, broker.parts.site.level),
         AccessAdministration(broker, store, peer),
         ConnectionAdministration(broker, peer),
         PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),

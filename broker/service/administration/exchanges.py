@@ -13,9 +13,14 @@ from typing import Any, Final, TypeVar
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource
-from broker.features.queues.requests import ExchangeRequests, publish_resource, queue_resource
+from broker.features.queues.requests import (
+    ExchangeRequests,
+    exchange_resource,
+    publish_resource,
+    queue_resource,
+)
 from broker.features.queues.routing.message import MAX_TTL_MS, Message, properties_of
-from broker.features.queues.routing.names import exchange_topic, named_topic, queue_topic
+from broker.features.queues.routing.names import named_topic, queue_topic
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Exchange, Queue
@@ -49,7 +54,7 @@ def routing_resource(
         return queue_resource(namespace, queue) if queue else Resource.named(namespace=namespace)
     if routing_key is not None and not exchange:
         return publish_resource(namespace, routing_key)
-    return Resource.of(exchange_topic(namespace, exchange or ""))
+    return exchange_resource(namespace, exchange or "")
 
 
 class ExchangeAdministration:

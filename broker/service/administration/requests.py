@@ -43,6 +43,7 @@ from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
 from tenants.members import ClusterMembers
+from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
 from tenants.policy_view import PolicyView
 from tenants.users import UserAdministration
@@ -65,6 +66,7 @@ class AdministrationApi:
     namespace_deletion: NamespaceDeletion
     permissions: PermissionAdministration
     acls: AclAdministration
+    pattern_permissions: PatternAdministration
     access: AccessAdministration
     connections: ConnectionAdministration
     policies: PolicyView

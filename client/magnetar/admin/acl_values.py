@@ -1,4 +1,4 @@
-"""ACLs, and the filters that select them."""
+"""ACLs, the filters that select them, and RabbitMQ's permissions."""
 
 from __future__ import annotations
 
@@ -41,3 +41,21 @@ class AclFilter:
     pattern_type: str = ""
     permission: str = ""
     host: str = ""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class PatternPermission:
+    """What a role may do with the queues and exchanges of a namespace, as in RabbitMQ.
+
+    Each pattern is a regular expression of RE2 that may match anywhere in a name. An empty one
+    matches nothing. The default exchange has the name `amq.default`.
+    """
+
+    role: str
+    """A user, a role or a group."""
+    configure: str = ""
+    """The queues and exchanges that it may declare and delete."""
+    write: str = ""
+    """The exchanges to which it may publish, and the destinations that it may bind."""
+    read: str = ""
+    """The queues that it may consume and purge, and the exchanges from which it may bind."""

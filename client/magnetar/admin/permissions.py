@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from magnetar.admin.codec import read
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.codec import fill, read
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import Permission
@@ -108,6 +109,61 @@ class Permissions:
         return await self._call(
             "ListPermissions", pb.ListPermissionsRequest(tenant=tenant, namespace=namespace)
         )
+
+    async def set_patterns(self, namespace: str, permission: PatternPermission) -> None:
+        """Replace a role's patterns for the queues and exchanges of a namespace, as in RabbitMQ.
+
+        Consumers that lose their permission end within 2 s.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            permission: The role and its three patterns.
+
+        Raises:
+            ResourceNotFound: The namespace does not exist.
+            InvalidArgument: A pattern is invalid, or the namespace would have too many.
+            NotSupported: A broker runs an older release.
+        """
+        request = pb.PatternPermissionRequest(namespace=namespace)
+        fill(request.permission, permission)
+        await invoke(self._transport, "SetPatternPermission", request, pb.DoneReply)
+
+    async def list_patterns(self, namespace: str) -> tuple[PatternPermission, ...]:
+        """List the pattern permissions of a namespace.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+
+        Returns:
+            The permissions, sorted by role.
+
+        Raises:
+            ResourceNotFound: The namespace does not exist.
+        """
+        return await self._patterns("ListPatternPermissions", namespace)
+
+    async def delete_patterns(self, namespace: str, role: str) -> bool:
+        """Remove a role's patterns. Consumers that depend on them end within 2 s.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            role: The role.
+
+        Returns:
+            Whether the role had patterns.
+
+        Raises:
+            ResourceNotFound: The namespace does not exist.
+        """
+        return bool(await self._patterns("DeletePatternPermission", namespace, role))
+
+    async def _patterns(
+        self, method: str, namespace: str, role: str = ""
+    ) -> tuple[PatternPermission, ...]:
+        request = pb.PatternPermissionRequest(namespace=namespace)
+        request.permission.role = role
+        reply = await invoke(self._transport, method, request, pb.PatternPermissionsReply)
+        return tuple(read(PatternPermission, one) for one in reply.permissions)
 
     async def _call(
         self,

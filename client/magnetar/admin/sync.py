@@ -108,6 +108,9 @@ class Permissions(_Blocking[AsyncPermissions]):
     grant = _blocking(AsyncPermissions.grant)
     revoke = _blocking(AsyncPermissions.revoke)
     list = _blocking(AsyncPermissions.list)
+    set_patterns = _blocking(AsyncPermissions.set_patterns)
+    list_patterns = _blocking(AsyncPermissions.list_patterns)
+    delete_patterns = _blocking(AsyncPermissions.delete_patterns)
 
 
 class Connections(_Blocking[AsyncConnections]):

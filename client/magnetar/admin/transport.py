@@ -15,6 +15,7 @@ READS = frozenset(
     {
         "ListPermissions",
         "ListAcls",
+        "ListPatternPermissions",
         "ListTenants",
         "GetTenant",
         "GetTenantLimits",
@@ -71,6 +72,7 @@ REPEATABLE = READS | {
     "CancelScheduled",
     "MoveScheduled",
     "CreateAcls",
+    "SetPatternPermission",
     "SetTenantLimits",
     "GrantPermission",
     "RevokePermission",

@@ -2077,6 +2077,83 @@ class AclsReply(_message.Message):
 Global___AclsReply: _TypeAlias = AclsReply  # noqa: Y015
 
 @_typing.final
+class PatternPermission(_message.Message):
+    """The values are those of `magnetar.admin.acl_values.PatternPermission`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    CONFIGURE_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    READ_FIELD_NUMBER: _builtins.int
+    role: _builtins.str
+    configure: _builtins.str
+    write: _builtins.str
+    read: _builtins.str
+    def __init__(
+        self,
+        *,
+        role: _builtins.str = ...,
+        configure: _builtins.str = ...,
+        write: _builtins.str = ...,
+        read: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configure", b"configure", "read", b"read", "role", b"role", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PatternPermission: _TypeAlias = PatternPermission  # noqa: Y015
+
+@_typing.final
+class PatternPermissionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PERMISSION_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    @_builtins.property
+    def permission(self) -> Global___PatternPermission: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        permission: Global___PatternPermission | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["permission", b"permission"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "permission", b"permission"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PatternPermissionRequest: _TypeAlias = PatternPermissionRequest  # noqa: Y015
+
+@_typing.final
+class PatternPermissionsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def permissions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PatternPermission]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        permissions: _abc.Iterable[Global___PatternPermission] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "permissions", b"permissions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PatternPermissionsReply: _TypeAlias = PatternPermissionsReply  # noqa: Y015
+
+@_typing.final
 class ListPermissionsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

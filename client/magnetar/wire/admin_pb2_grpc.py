@@ -184,6 +184,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
                 _registered_method=True)
+        self.SetPatternPermission = channel.unary_unary(
+                '/magnetar.v1.Admin/SetPatternPermission',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.ListPatternPermissions = channel.unary_unary(
+                '/magnetar.v1.Admin/ListPatternPermissions',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.FromString,
+                _registered_method=True)
+        self.DeletePatternPermission = channel.unary_unary(
+                '/magnetar.v1.Admin/DeletePatternPermission',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.FromString,
+                _registered_method=True)
         self.CreateUser = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateUser',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateUserRequest.SerializeToString,
@@ -830,6 +845,26 @@ class AdminServicer:
 
     def DeleteAcls(self, request, context):
         """Returns the deleted ACLs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetPatternPermission(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPatternPermissions(self, request, context):
+        """Ignores the request's permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeletePatternPermission(self, request, context):
+        """Uses only the permission's role, and returns what it has deleted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1588,6 +1623,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteAcls,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.AclsReply.SerializeToString,
+            ),
+            'SetPatternPermission': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetPatternPermission,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListPatternPermissions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPatternPermissions,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.SerializeToString,
+            ),
+            'DeletePatternPermission': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeletePatternPermission,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.SerializeToString,
             ),
             'CreateUser': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateUser,
@@ -2860,6 +2910,87 @@ class Admin:
             '/magnetar.v1.Admin/DeleteAcls',
             magnetar_dot_wire_dot_admin__pb2.AclFilterRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.AclsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetPatternPermission(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetPatternPermission',
+            magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListPatternPermissions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListPatternPermissions',
+            magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeletePatternPermission(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeletePatternPermission',
+            magnetar_dot_wire_dot_admin__pb2.PatternPermissionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PatternPermissionsReply.FromString,
             options,
             channel_credentials,
             insecure,

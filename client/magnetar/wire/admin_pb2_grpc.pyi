@@ -71,6 +71,11 @@ class AdminStub:
     ListAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     DeleteAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     """Returns the deleted ACLs."""
+    SetPatternPermission: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.DoneReply]
+    ListPatternPermissions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.PatternPermissionsReply]
+    """Ignores the request's permission."""
+    DeletePatternPermission: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.PatternPermissionsReply]
+    """Uses only the permission's role, and returns what it has deleted."""
     CreateUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]
     """In the calls for stored users, an empty tenant means the users of the cluster."""
     GetUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]
@@ -255,6 +260,11 @@ class AdminAsyncStub(AdminStub):
     ListAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     DeleteAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     """Returns the deleted ACLs."""
+    SetPatternPermission: _aio.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    ListPatternPermissions: _aio.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.PatternPermissionsReply]  # type: ignore[assignment]
+    """Ignores the request's permission."""
+    DeletePatternPermission: _aio.UnaryUnaryMultiCallable[_admin_pb2.PatternPermissionRequest, _admin_pb2.PatternPermissionsReply]  # type: ignore[assignment]
+    """Uses only the permission's role, and returns what it has deleted."""
     CreateUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateUserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
     """In the calls for stored users, an empty tenant means the users of the cluster."""
     GetUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.UserRequest, _admin_pb2.UserReply]  # type: ignore[assignment]
@@ -616,6 +626,29 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.AclsReply, _abc.Awaitable[_admin_pb2.AclsReply]]:
         """Returns the deleted ACLs."""
+
+    @_abc_1.abstractmethod
+    def SetPatternPermission(
+        self,
+        request: _admin_pb2.PatternPermissionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListPatternPermissions(
+        self,
+        request: _admin_pb2.PatternPermissionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PatternPermissionsReply, _abc.Awaitable[_admin_pb2.PatternPermissionsReply]]:
+        """Ignores the request's permission."""
+
+    @_abc_1.abstractmethod
+    def DeletePatternPermission(
+        self,
+        request: _admin_pb2.PatternPermissionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PatternPermissionsReply, _abc.Awaitable[_admin_pb2.PatternPermissionsReply]]:
+        """Uses only the permission's role, and returns what it has deleted."""
 
     @_abc_1.abstractmethod
     def CreateUser(

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final
+from urllib.parse import unquote
 
 from broker.api.internal_topics import EXCHANGE_PREFIX, TEMPORARY_PREFIX, TOPOLOGY_TOPIC
 from broker.features.queues.routing.values import DELAYED_PREFIX, Queue
@@ -37,6 +38,14 @@ def queue_topic(namespace: str, queue: Queue) -> TopicName:
         return named_topic(namespace, queue.name)
     local = f"{TEMPORARY_PREFIX}{queue.incarnation}-{queue.generation}-{_escaped(queue.name)}"
     return _topic(namespace, local, persistent=False)
+
+
+def queue_name(topic: TopicName) -> str:
+    """Return the only name that a queue with this topic can have, unless it was shortened."""
+    local = topic.local
+    if local.startswith(TEMPORARY_PREFIX):
+        local = local.removeprefix(TEMPORARY_PREFIX).split("-", 2)[-1]
+    return unquote(local)
 
 
 def delayed_topics(namespace: str, queues: Iterable[Queue]) -> set[str]:

@@ -1,4 +1,4 @@
-"""Routes for the ACLs of a namespace. Pulsar has no equivalent."""
+"""Routes for the ACLs and pattern permissions of a namespace. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from pydantic import ConfigDict
 
 from broker.protocols.http.rest.models import ListOf, Model
 from broker.protocols.http.rest.route import Call, Route
-from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.errors import InvalidArgument
 
 ACLS: Final = "/admin/v2/namespaces/{tenant}/{namespace}/acls"
+PATTERNS: Final = "/admin/v2/namespaces/{tenant}/{namespace}/patternPermissions"
 
 
 class AclBinding(Model):
@@ -43,6 +44,30 @@ class AclQuery(Model):
     pattern_type: str = ""
     permission: str = ""
     host: str = ""
+
+
+class RolePatterns(Model):
+    """RabbitMQ's permissions: regular expressions for the names of queues and exchanges."""
+
+    configure: str
+    write: str
+    read: str
+
+
+async def _list_patterns(call: Call) -> dict[str, RolePatterns]:
+    return {
+        one.role: RolePatterns(configure=one.configure, write=one.write, read=one.read)
+        for one in await call.administration.pattern_permissions.list(call.namespace)
+    }
+
+
+async def _set_patterns(call: Call) -> None:
+    permission = PatternPermission(call.path["role"], **dict(call.body))
+    await call.administration.pattern_permissions.set(call.namespace, permission)
+
+
+async def _delete_patterns(call: Call) -> None:
+    await call.administration.pattern_permissions.delete(call.namespace, call.path["role"])
 
 
 async def _list(call: Call) -> list[AclBinding]:
@@ -82,5 +107,28 @@ ROUTES: Final = (
         _delete,
         response=list[AclBinding],
         query=AclQuery,
+    ),
+    Route(
+        "GET",
+        PATTERNS,
+        "permissions.list",
+        "List the pattern permissions of a namespace",
+        _list_patterns,
+        response=dict[str, RolePatterns],
+    ),
+    Route(
+        "PUT",
+        PATTERNS + "/{role}",
+        "permissions.set",
+        "Replace a role's pattern permission",
+        _set_patterns,
+        body=RolePatterns,
+    ),
+    Route(
+        "DELETE",
+        PATTERNS + "/{role}",
+        "permissions.set",
+        "Delete a role's pattern permission",
+        _delete_patterns,
     ),
 )

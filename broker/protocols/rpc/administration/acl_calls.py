@@ -1,18 +1,19 @@
-"""The gRPC handlers for ACLs."""
+"""The gRPC handlers for ACLs and pattern permissions."""
 
 from __future__ import annotations
 
 from broker.service.administration.requests import AdministrationApi
-from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.admin.codec import fill, read
 from magnetar.wire import admin_pb2 as pb
 
 
 class AclCalls:
-    """Handles CreateAcls, ListAcls and DeleteAcls."""
+    """Handles the calls that create, list and delete ACLs and pattern permissions."""
 
     def __init__(self, administration: AdministrationApi) -> None:
         self._acls = administration.acls
+        self._patterns = administration.pattern_permissions
 
     async def CreateAcls(self, request: pb.CreateAclsRequest, _reply: pb.DoneReply) -> None:
         await self._acls.create(request.namespace, [read(Acl, one) for one in request.acls])
@@ -24,3 +25,20 @@ class AclCalls:
     async def DeleteAcls(self, request: pb.AclFilterRequest, reply: pb.AclsReply) -> None:
         for one in await self._acls.delete(request.namespace, read(AclFilter, request.filter)):
             fill(reply.acls.add(), one)
+
+    async def SetPatternPermission(
+        self, request: pb.PatternPermissionRequest, _reply: pb.DoneReply
+    ) -> None:
+        await self._patterns.set(request.namespace, read(PatternPermission, request.permission))
+
+    async def ListPatternPermissions(
+        self, request: pb.PatternPermissionRequest, reply: pb.PatternPermissionsReply
+    ) -> None:
+        for one in await self._patterns.list(request.namespace):
+            fill(reply.permissions.add(), one)
+
+    async def DeletePatternPermission(
+        self, request: pb.PatternPermissionRequest, reply: pb.PatternPermissionsReply
+    ) -> None:
+        if deleted := await self._patterns.delete(request.namespace, request.permission.role):
+            fill(reply.permissions.add(), deleted)

@@ -7,13 +7,15 @@ from typing import Annotated
 
 import typer
 
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.sync import Admin
 from magnetar.admin.values import Permission
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, table
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, NotSupported
 from magnetar.mqtt_filters import filter_grant_topic, is_grant_on, split_grant_topic
 from magnetar.topic import TopicName
 
@@ -106,7 +108,10 @@ def revoke(
         listed = _listing(tenant, namespace, topic)
         before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
         found = admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic)
+        patterns = _patterns_in(admin, listed.get("namespace", ""))
     _print(found, output)
+    if any(one.role == role for one in patterns):
+        typer.echo(f"role {role!r} keeps its patterns; see delete-patterns", err=True)
     if before is None:
         typer.echo(f"role {role!r} had no grant on that resource, so nothing changed", err=True)
     if topic and _grant_of(found, role, ""):
@@ -127,6 +132,71 @@ def list_permissions(
     """List the permissions of a tenant or a namespace."""
     with administration(url) as admin:
         _print(admin.permissions.list(tenant=tenant, namespace=namespace), output)
+        if patterns := _patterns_in(admin, namespace):
+            typer.echo(f"roles with patterns: {len(patterns):,}; see list-patterns", err=True)
+
+
+@app.command()
+def set_patterns(
+    role: Role,
+    configure: Annotated[
+        str, typer.Argument(metavar="CONFIGURE", help="What the role may declare and delete.")
+    ],
+    write: Annotated[
+        str, typer.Argument(metavar="WRITE", help="What it may publish to, and bind to.")
+    ],
+    read: Annotated[
+        str, typer.Argument(metavar="READ", help="What it may consume, purge and bind from.")
+    ],
+    namespace: NamespaceOption = "public/default",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Replace a role's patterns for queues and exchanges, as RabbitMQ's set_permissions does.
+
+    Each is a regular expression. An empty one matches nothing.
+
+    \b
+    magnetar admin permissions set-patterns billing '^bills' '^amq.default$' '^bills'
+    """
+    with administration(url) as admin:
+        admin.permissions.set_patterns(namespace, PatternPermission(role, configure, write, read))
+    typer.echo(f"set the patterns of role {role!r} in {namespace}")
+
+
+@app.command()
+@with_json_switch
+def list_patterns(
+    namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the patterns for the queues and exchanges of a namespace."""
+    with administration(url) as admin:
+        rows = plain(admin.permissions.list_patterns(namespace))
+    if output.structured:
+        dump(output, rows)
+    else:
+        table(rows, "no patterns")
+
+
+@app.command()
+def delete_patterns(
+    role: Role, namespace: NamespaceOption = "public/default", url: ServiceUrl = DEFAULT_URL
+) -> None:
+    """Remove a role's patterns. Consumers that depend on them end within 2 s."""
+    with administration(url) as admin:
+        existed = admin.permissions.delete_patterns(namespace, role)
+    if existed:
+        typer.echo(f"deleted the patterns of role {role!r} in {namespace}")
+    else:
+        typer.echo(f"role {role!r} had no patterns in {namespace}, so nothing changed", err=True)
+
+
+def _patterns_in(admin: Admin, namespace: str) -> tuple[PatternPermission, ...]:
+    try:
+        return admin.permissions.list_patterns(namespace) if namespace else ()
+    except NotSupported:  # the broker's release has none
+        return ()
 
 
 def _with_filter(topic: str, mqtt_filter: str) -> str:

@@ -1,0 +1,151 @@
+"""Validates, stores and matches RabbitMQ's permissions: three patterns per role and namespace."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, Final
+
+import re2
+
+from magnetar.abridge import quoted
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.errors import InvalidArgument, NotFound, NotSupported
+from metadata.levels import PATTERN_PERMISSIONS
+from metadata.records import encode_record
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRepository, pattern_fields
+from tenants.acls import split_namespace
+from tenants.administration import change_in_order, namespace_not_found
+from tenants.roles import check_roles
+
+KINDS: Final = ("configure", "write", "read")
+CONFIGURE, WRITE, READ = KINDS
+MAX_PERMISSIONS: Final = 2_000
+MAX_TOTAL_BYTES: Final = 192 << 10
+"""The limits per namespace, whose one metadata record holds all its permissions."""
+MAX_PATTERN_BYTES: Final = 4_096
+MAX_COMPILED_BYTES: Final = 256 << 10
+MAX_COMPILED: Final = 1_024
+_EXCLUSION: Final = re.compile(r"\^\(\?!((?:\\.|[^\\()]|\((?:\\.|[^\\()])*\))*)\)([^|]*)")
+"""`^(?!EXCLUDED)REST`, which is common in RabbitMQ. RE2 has no look-ahead, so it gets two parts."""
+
+ByRole = Mapping[str, PatternPermission]
+
+
+def matches(pattern: str, name: str) -> bool:
+    """Return whether a pattern matches anywhere in a name. An empty or invalid one does not."""
+    try:
+        return bool(pattern) and _matcher(pattern)(name)
+    except re2.error:
+        return False
+
+
+@lru_cache(maxsize=MAX_COMPILED)
+def _matcher(pattern: str) -> Callable[[str], bool]:
+    if found := _EXCLUSION.fullmatch(pattern):
+        excluded, rest = _compiled(found[1]), _compiled(found[2])
+        return lambda name: not excluded.match(name) and bool(rest.match(name))
+    compiled = _compiled(pattern)
+    return lambda name: bool(compiled.search(name))
+
+
+def _compiled(pattern: str) -> Any:
+    options = re2.Options()
+    options.max_mem, options.log_errors = MAX_COMPILED_BYTES, False
+    return re2.compile(pattern, options)
+
+
+def check_permission(permission: PatternPermission) -> None:
+    """Raise InvalidArgument for an invalid role or pattern."""
+    if not permission.role.strip():
+        raise InvalidArgument("the role must not be empty")
+    check_roles([permission.role])
+    for kind in KINDS:
+        pattern = getattr(permission, kind)
+        if (size := len(pattern.encode())) > MAX_PATTERN_BYTES:
+            raise InvalidArgument(
+                f"the {kind} pattern has {size:,} bytes; use at most {MAX_PATTERN_BYTES:,}"
+            )
+        try:
+            _matcher(pattern)
+        except re2.error:
+            raise InvalidArgument(
+                f"invalid {kind} pattern {quoted(pattern)}; use RE2's syntax, which has no"
+                " backreferences, and no look-around except a leading ^(?!...)"
+            ) from None
+
+
+def merged(
+    stored: Iterable[PatternPermission], added: Iterable[PatternPermission]
+) -> tuple[PatternPermission, ...]:
+    """Return the permissions after `added` replace those of their roles. Raises InvalidArgument."""
+    result = tuple(sorted({one.role: one for one in (*stored, *added)}.values()))
+    size = len(encode_record({"": [*map(pattern_fields, result)]}))
+    if len(result) > MAX_PERMISSIONS or size > MAX_TOTAL_BYTES:
+        raise InvalidArgument(
+            f"the namespace would have {len(result):,} pattern permissions of {size:,} bytes; the"
+            f" limits are {MAX_PERMISSIONS:,} and {MAX_TOTAL_BYTES:,}; let users share a group"
+        )
+    return result
+
+
+class PatternAdministration:
+    """Manages the pattern permissions of a namespace, which is given as tenant/namespace.
+
+    All methods raise InvalidArgument or ResourceNotFound. `level` returns the newest format version
+    that all brokers can read.
+    """
+
+    def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
+        self._store = store
+        self._namespaces = NamespaceRepository(store)
+        self._level = level
+
+    async def set(self, namespace: str, *permissions: PatternPermission) -> ByRole:
+        """Replace the permissions of these roles in one write, and return all from before it."""
+        for one in permissions:
+            check_permission(one)
+        if self._level() < PATTERN_PERMISSIONS:
+            raise NotSupported(
+                "cannot set pattern permissions during an upgrade, because older brokers would"
+                " ignore them; try again ten minutes after all brokers were upgraded"
+            )
+        return await self._change(namespace, lambda stored: merged(stored, permissions))
+
+    async def list(self, namespace: str) -> tuple[PatternPermission, ...]:
+        """Return the permissions, sorted by role."""
+        tenant, name = split_namespace(namespace)
+        try:
+            record, _ = await self._namespaces.get(tenant, name)
+        except NotFound:
+            raise namespace_not_found(tenant, name) from None
+        return tuple(sorted(record.pattern_permissions))
+
+    async def delete(self, namespace: str, role: str) -> PatternPermission | None:
+        """Delete a role's permission, and return it if there was one."""
+        before = await self._change(
+            namespace, lambda stored: tuple(one for one in stored if one.role != role)
+        )
+        return before.get(role)
+
+    async def _change(
+        self,
+        namespace: str,
+        change: Callable[[tuple[PatternPermission, ...]], tuple[PatternPermission, ...]],
+    ) -> ByRole:
+        tenant, name = split_namespace(namespace)
+
+        async def attempt() -> ByRole:
+            try:
+                record, version = await self._namespaces.get(tenant, name)
+                if (after := change(before := record.pattern_permissions)) != before:
+                    changed = replace(record, pattern_permissions=after)
+                    await self._namespaces.update(changed, version)
+            except NotFound:
+                raise namespace_not_found(tenant, name) from None
+            return {one.role: one for one in before}
+
+        return await change_in_order(self._store, attempt, f"namespace {namespace}")
