@@ -107,6 +107,8 @@ SHARE_GROUPS: Final = 13
 """The format version that adds the records of Kafka's share groups."""
 REPLICATED_GROUPS: Final = 13
 """The format version from which the offsets of consumer groups are replicated to other clusters."""
+QUEUE_POLICIES: Final = 13
+"""The format version that adds the policies and defaults of queues, and `reject-publish-dlx`."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -10,6 +10,7 @@ from typing import Protocol
 from broker.api.requests import OnDeliveries, OnEnded, OpenConsumer
 from broker.cluster.links.link_pb2 import Conditions
 from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Queue, QueueCounts
 from broker.settings import ExchangeLimits
@@ -71,6 +72,9 @@ class Owners(Protocol):
     counters: RoutingCounters
 
     async def topology(self, namespace: str) -> Topology: ...
+
+    def current_policies(self, namespace: str) -> Policies | None:
+        """Return a namespace's policies, or None while this broker has no lease on them."""
 
     def keep_following(self, namespace: str) -> None:
         """Keep the namespace's coordinator loaded for a while."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,6 +21,7 @@ from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.leases import Leases
 from broker.features.queues.records import QueueStore, decode_change
+from broker.features.queues.routing.policies import MAX_POLICIES, Defaults, Policies, Policy
 from broker.features.queues.routing.table import encode_table
 from broker.features.queues.routing.values import (
     DELAYED_PREFIX,
@@ -40,6 +41,7 @@ from magnetar.errors import (
     ResourceInUse,
     TopicNotFound,
 )
+from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 
 TICK_S: Final = 1.0
@@ -47,6 +49,9 @@ CHECK_INTERVAL_S: Final = 60.0
 """How often the queues with timers are loaded, apart from when a broker joins or leaves."""
 CHECK_TIMEOUT_S: Final = 10.0
 CHECKED_AT_ONCE: Final = 16
+SELECTED_PER_TURN: Final = 20
+POLICY_WAIT_S: Final = 2.0
+"""How long a change of a policy waits for idle queues to apply it. The others follow afterwards."""
 
 _log = logging.getLogger(__name__)
 
@@ -64,6 +69,7 @@ class TopologyCoordinator:
         self._finishing: dict[str, asyncio.Task[MagnetarError | None]] = {}
         self._generation = 0
         self._has_timers = False
+        self._applying: asyncio.Task[None] | None = None
         for queue in [*self.topology.queues.values()]:
             if queue.state is not QueueState.ACTIVE:
                 self._start_finishing(queue)
@@ -75,12 +81,14 @@ class TopologyCoordinator:
     @property
     def in_use(self) -> bool:
         """Whether leases, unfinished changes or queues with timers keep the topic loaded."""
-        return bool(self.leases or self._finishing or self._has_timers)
+        return bool(self.leases or self._finishing or self._has_timers or self._applying)
 
     def close(self, error: MagnetarError) -> None:
         """Cancel the background work, and end the links of all brokers with `error`."""
         for task in (*self._tasks, *self._finishing.values()):
             task.cancel()
+        if self._applying is not None:
+            self._applying.cancel()
         self.leases.end_sessions(error)
 
     async def update(self, update: Update) -> Response:
@@ -91,6 +99,8 @@ class TopologyCoordinator:
         change, messages = decode_change(update.change), 0
         try:
             match change.item:
+                case Policy() | Defaults() as item:
+                    await self._change_policies(item, is_removal=change.is_removal)
                 case Binding() as binding:
                     (self._unbind if change.is_removal else self._bind)(binding)
                 case Exchange(name) if change.is_removal:
@@ -113,6 +123,46 @@ class TopologyCoordinator:
                 f"limit of exchanges, queues and bindings reached ({limit:,} per namespace; setting"
                 " exchanges.max_items); delete some"
             )
+
+    # --- policies
+
+    async def _change_policies(self, item: Policy | Defaults, *, is_removal: bool) -> None:
+        before = self.topology.policies
+        if isinstance(item, Defaults):
+            if item == before.defaults:
+                return
+        elif (found := before.by_key.get((item.is_operator, item.name))) == (
+            None if is_removal else item
+        ):
+            return
+        elif found is None and len(before.by_key) >= MAX_POLICIES:
+            raise InvalidArgument(
+                f"limit of policies reached ({MAX_POLICIES:,} per namespace); delete some"
+            )
+        self.leases.change(Change(item, is_removal))
+        if (unfinished := self._applying) is not None:
+            unfinished.cancel()
+        applying = self._apply_policies(None if unfinished else before)
+        self._applying = asyncio.create_task(applying, name="queue policies")
+        await asyncio.wait([self._applying], timeout=POLICY_WAIT_S)
+
+    async def _apply_policies(self, before: Policies | None) -> None:
+        """Load the queues with new rules, so that they drop and expire messages without clients.
+
+        Nothing is lost if this is interrupted, because owners read the rules from their broker's
+        copy of the topology (Q7), and `_check_queues` loads the queues with timers.
+        """
+
+        def has_new_rules(one: Queue) -> bool:
+            is_new = before is None or one.rules != one.under(before).rules
+            return is_new and one.rules != one.declared
+
+        with suppress(MagnetarError):  # the topic is closing
+            await self.leases.settled()
+            queues = await self._select(has_new_rules)
+            self._has_timers |= any(one.has_timers for one in queues)
+            await self._check_all(queues)
+        self._applying = None
 
     # --- exchanges and bindings
 
@@ -179,13 +229,14 @@ class TopologyCoordinator:
             found.check_same(wanted)
             return
         self._check_room()
-        if error := await shield(self._create(wanted)):
+        defaults = self.topology.policies.defaults
+        if error := await shield(self._create(wanted.with_default_type(defaults))):
             raise error
 
     def _create(self, wanted: Queue) -> asyncio.Task[MagnetarError | None]:
         self._generation = max(self._generation + 1, self._context.clock.wall_ms() * 1000)
         queue = replace(wanted, generation=self._generation, state=QueueState.CREATING)
-        self._has_timers |= queue.has_timers
+        self._has_timers |= queue.under(self.topology.policies).has_timers
         self.leases.change(Change(queue))
         return self._start_finishing(queue)
 
@@ -202,7 +253,7 @@ class TopologyCoordinator:
             messages = (await self._owners.count_at_owner(self._namespace, found, conditions))[0]
             if conditions.if_missing:
                 return 0
-        if self.topology.queues.get(found.name) is found:
+        if self.topology.queues.get(found.name) == found:
             self._remove(found)
         await self._settled_queue(found.name)
         return messages
@@ -263,14 +314,26 @@ class TopologyCoordinator:
         while True:
             if (alive := self._context.incarnations()) != known or clock.monotonic_s() >= next_s:
                 known, next_s = alive, clock.monotonic_s() + CHECK_INTERVAL_S
-                queues = [
-                    one
-                    for one in self.topology.queues.values()
-                    if (one.incarnation not in alive if one.incarnation else one.has_timers)
-                ]
-                self._has_timers, remaining = bool(queues), iter(queues)
-                await all_done(self._check(remaining) for _ in queues[:CHECKED_AT_ONCE])
+                before = self._generation, self.topology.policies
+                queues = await self._select(partial(_needs_check, alive))
+                if queues or before == (self._generation, self.topology.policies):
+                    self._has_timers = bool(queues)
+                await self._check_all(queues)
             await clock.sleep(TICK_S)
+
+    async def _select(self, is_wanted: Callable[[Queue], bool]) -> list[Queue]:
+        """Filter the queues in several turns, because matching policies with them takes time."""
+        found = []
+        for number, queue in enumerate([*self.topology.queues.values()], 1):
+            if is_wanted(queue):
+                found.append(queue)
+            if not number % SELECTED_PER_TURN:
+                await yield_to_loop()
+        return found
+
+    async def _check_all(self, queues: list[Queue]) -> None:
+        remaining = iter(queues)
+        await all_done(self._check(remaining) for _ in queues[:CHECKED_AT_ONCE])
 
     async def _check(self, queues: Iterable[Queue]) -> None:
         for queue in queues:
@@ -281,6 +344,10 @@ class TopologyCoordinator:
                 _log.info("%s: cannot check queue %r: %r", self._namespace, queue.name, error)
             if queue.holds_delayed:
                 self._pair_with_exchange(queue.name)
+
+
+def _needs_check(alive: frozenset[str], queue: Queue) -> bool:
+    return queue.incarnation not in alive if queue.incarnation else queue.has_timers
 
 
 class TopologySession:

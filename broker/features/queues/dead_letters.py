@@ -16,8 +16,9 @@ from typing import Final, NamedTuple
 from broker.features.queues.context import QueueContext, QueueHost, future_of
 from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message, message_at
+from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import Queue
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
@@ -42,6 +43,7 @@ class _Part:
     reason: Reason
     epoch: int
     done: OnDone
+    attempts: int = 0
     missing_copies: int = 0
 
 
@@ -116,14 +118,26 @@ class ExchangeDeadLetters(DeadLetters):
         topic's policy `dead_letter_expired`.
         """
         why = Reason(reason) if reason in [*Reason] else Reason.DELIVERY_LIMIT
-        part = _Part(entry, mask, why, self._subscription.epoch, done)
-        if self._queue.rules.dead_letter_exchange is not None:
+        part = _Part(entry, mask, why, self._subscription.epoch, done, attempts)
+        policies = self._owners.current_policies(self._namespace)
+        if policies is None or self._has_exchange(policies):
             self._parts.append(part)
             self._task = self._task or asyncio.create_task(self._run(), name="dead letters")
-        elif why is Reason.EXPIRED and self._host.policies.dead_letter_expired:
-            self._host.dead_letters.forward(subscription, entry, mask, attempts, reason, done)
         else:
-            self._owners.counters.discarded += mask.bit_count()
+            self._discard(part)
+
+    def _has_exchange(self, policies: Policies) -> bool:
+        """Adopt the current policies, and return whether there is a dead-letter exchange (Q7)."""
+        self._queue = self._queue.under(policies)
+        return self._queue.rules.dead_letter_exchange is not None
+
+    def _discard(self, part: _Part) -> None:
+        if part.reason is Reason.EXPIRED and self._host.policies.dead_letter_expired:
+            self._host.dead_letters.forward(
+                SUBSCRIPTION, part.entry, part.mask, part.attempts, part.reason, part.done
+            )
+        else:
+            self._owners.counters.discarded += part.mask.bit_count()
             self._acknowledge(part)
 
     def _acknowledge(self, part: _Part) -> None:
@@ -138,7 +152,8 @@ class ExchangeDeadLetters(DeadLetters):
                 await self._has_room.wait()
             try:
                 topology = await self._owners.topology(self._namespace)
-                copies = self._copies(self._parts[0], topology)
+                has_exchange = self._has_exchange(topology.policies)
+                copies = self._copies(self._parts[0], topology) if has_exchange else []
             except MagnetarError as error:
                 await self._wait_after(error, None)
                 continue
@@ -148,7 +163,9 @@ class ExchangeDeadLetters(DeadLetters):
             for queue, message in copies:
                 self._waiting_bytes += message.size_bytes
                 self._backlog(_Target(queue)).append((part, message))
-            if not copies:
+            if not has_exchange:
+                self._discard(part)
+            elif not copies:
                 self._acknowledge(part)
             await yield_to_loop()
         self._task = None

@@ -6,11 +6,12 @@ Messages that a consumer has received, or that are becoming dead letters, do not
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from broker.features.queues.routing.deaths import Reason
-from broker.features.queues.routing.values import MAX_NUMBER, QueueRules
+from broker.features.queues.routing.policies import MAX_NUMBER
+from broker.features.queues.routing.values import QueueRules
 from broker.topic.dispatch.waiting import Wait
 from broker.topic.forwarding.copies import payload_bytes
 from broker.topic.log.stored_entry import StoredEntry
@@ -72,15 +73,19 @@ class _Sizes:
 class QueueLength:
     """The length of one queue. The caller must not run its coroutines concurrently."""
 
-    def __init__(self, subscription: Subscription, log: TopicLog, rules: QueueRules) -> None:
+    def __init__(
+        self,
+        subscription: Subscription,
+        log: TopicLog,
+        current_rules: Callable[[], Awaitable[QueueRules]],
+    ) -> None:
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
         self._log = log
-        self._max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
-        self._max_bytes = rules.max_length_bytes
-        self.is_limited = rules.max_length is not None or self._max_bytes is not None
+        self._current_rules = current_rules
         self._sizes = _Sizes(subscription.cursor.floor, log.gaps)
-        self._epoch = subscription.epoch
+        self._epoch: int | None = None
+        """The epoch of the sizes. It is None until a limit on bytes needs them."""
         self._head = self._restarts = 0
         """No message before this ordinal was waiting at the last drop."""
 
@@ -94,20 +99,28 @@ class QueueLength:
 
     def acknowledged(self, record: Acknowledged) -> None:
         """Subtract acknowledged messages from the queue's size in bytes."""
-        if self._max_bytes is not None:
+        if self._epoch is not None:
             self._sizes.acknowledged(record)
 
-    async def _room(self) -> tuple[int, int]:
+    async def _room(self, *, for_dropping: bool = False) -> tuple[int, int]:
         """Return how many more messages and bytes fit. Waiting consumers take some at once."""
         subscription, room_bytes = self._subscription, MAX_NUMBER
-        if self._max_bytes is not None:
+        measured = None
+        while (rules := await self._current_rules()).max_length_bytes is not None:
+            if rules == measured:
+                break
             await self._read_sizes()
             await subscription.flushed()
+            measured = rules
+        if for_dropping and rules.rejects_publishes:
+            return 0, 0
+        if rules.max_length_bytes is not None:
             taken = [*self._dispatcher.in_flight.masks().items()]
             taken += subscription.expiry.dead_lettering_masks()
-            room_bytes = self._max_bytes - self._sizes.total_bytes + self._sizes.of(taken)
+            room_bytes = rules.max_length_bytes - self._sizes.total_bytes + self._sizes.of(taken)
         wanted = sum(map(self._dispatcher.sender.capacity, subscription.consumers))
-        return self._max_messages + wanted - self.messages, room_bytes
+        max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
+        return max_messages + wanted - self.messages, room_bytes
 
     async def _read_sizes(self) -> None:
         subscription, end = self._subscription, self._log.end_ordinal
@@ -139,10 +152,10 @@ class QueueLength:
         """Discard the oldest messages until the queue is within its limits."""
         expiry = self._subscription.expiry
         start = self._first_waiting()
-        while min(await self._room()) < 0 and not expiry.full:
+        while min(await self._room(for_dropping=True)) < 0 and not expiry.full:
             if not (entries := await self._read(start)):
                 return
-            room, room_bytes = await self._room()
+            room, room_bytes = await self._room(for_dropping=True)
             in_flight = self._dispatcher.in_flight.masks()
             leaving = dict(expiry.dead_lettering_masks())
             for entry in entries:

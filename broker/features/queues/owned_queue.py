@@ -16,7 +16,8 @@ from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.queues.length import QueueLength
 from broker.features.queues.records import QueueStore
 from broker.features.queues.routing.message import ZERO_TTL_MS
-from broker.features.queues.routing.values import QueueCounts
+from broker.features.queues.routing.policies import Policies
+from broker.features.queues.routing.values import Queue, QueueCounts, QueueRules
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.on_done import done
 from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
@@ -56,17 +57,20 @@ class OwnedQueue:
         name = TopicName.parse(host.name)
         self.host = host
         self.subscription = subscription
-        self.queue = store.own.queue
-        self.rules = self.queue.rules
+        self._queue = store.own.queue
+        self._policies: Policies | None = None
+        """Those of the namespace, or None while this broker has no lease on them."""
+        self._applied: QueueRules | None = None
+        """The rules by which the waiting messages were last checked."""
         self.clock = context.clock
         self.check_no_schema = context.check_no_schema
         self._namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
-        self.length = QueueLength(subscription, host.log, self.rules)
+        self.length = QueueLength(subscription, host.log, self.current_rules)
         self.length_lock = asyncio.Lock()
         self.dead_letters = ExchangeDeadLetters(
-            host, subscription, self._namespace, self.queue, context
+            host, subscription, self._namespace, self._queue, context
         )
         self.sessions: dict[LinkSession, None] = {}
         self.linked_sessions = 0
@@ -82,7 +86,9 @@ class OwnedQueue:
         self._is_deleting = self._has_deadline = False
         self._woken = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self.follow_policies()
+        self._overrides = self._new_overrides()
+        self._was_paused = True
+        subscription.current_overrides = self._current_overrides
 
     def start(self) -> None:
         """Start the task that enforces the length limits and the expiry of messages and queue."""
@@ -99,28 +105,88 @@ class OwnedQueue:
     @property
     def in_use(self) -> bool:
         """Whether the topic must stay loaded: it is in memory, or has a timer or dead letters."""
-        is_in_memory = bool(self.queue.incarnation)
+        is_in_memory = bool(self._queue.incarnation)
         return is_in_memory or self._has_deadline or self.dead_letters.is_busy
+
+    # --- rules
+
+    @property
+    def queue(self) -> Queue:
+        """The queue with the latest policies that this broker knows."""
+        self._current_overrides()
+        return self._queue
+
+    @property
+    def rules(self) -> QueueRules:
+        """The latest rules that this broker knows. Discard messages only by `current_rules`."""
+        return self.queue.rules
+
+    async def current_rules(self) -> QueueRules:
+        """Wait for a lease, and return the rules. They are current until the next `await` (Q7)."""
+        self._adopt((await self._owners.topology(self._namespace)).policies)
+        return self._queue.rules
+
+    def _current_overrides(self) -> QueueOverrides:
+        self._adopt(self._owners.current_policies(self._namespace))
+        return self._overrides
+
+    def _adopt(self, policies: Policies | None) -> None:
+        if policies is self._policies:
+            return
+        self._policies = policies
+        if policies is not None:
+            expires, self._queue = self._queue.rules.expires, self._queue.under(policies)
+            if self._queue.rules.expires != expires:
+                self.note_use()
+        self.follow_policies()
+        self._woken.set()
+
+    async def apply_new_rules(self) -> None:
+        """Wait for a lease. If the rules have changed, apply them to the waiting messages."""
+        if (rules := await self.current_rules()) != self._applied:
+            try:
+                await self.enforce_length()
+            finally:
+                self._applied = rules
+                self._was_paused = True
+                self.follow_policies()
+                self._woken.set()
+        if self._was_paused and self._overrides.may_dispatch:
+            self._was_paused = False
+            self.subscription.policies_changed()
+            self.subscription.wake()
 
     def follow_policies(self) -> None:
         """Apply the topic's policies, combined with the queue's rules, to the subscription."""
-        base, rules = self.host.policies, self.rules
+        self._overrides = self._new_overrides()
+        self._was_paused |= not self._overrides.may_dispatch
+
+    def _new_overrides(self) -> QueueOverrides:
+        """Without a lease, use the declared limits, which a policy can only lower (Q7).
+
+        Dispatch pauses while it could deliver a message that a policy has ended.
+        """
+        queue, is_current = self._queue, self._policies is not None
+        base, rules = self.host.policies, queue.rules if is_current else queue.declared
+        may_have_exchange = not is_current or rules.dead_letter_exchange is not None
         ttl_ms = 0 if rules.message_ttl is None else max(rules.message_ttl, ZERO_TTL_MS)
-        ttls_ms = [1] if self.queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
+        ttls_ms = [1] if queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
         policies = replace(
             base,
             message_ttl_ms=min(ttls_ms, default=0),
-            dead_letter_expired=base.dead_letter_expired or rules.dead_letter_exchange is not None,
+            dead_letter_expired=base.dead_letter_expired or may_have_exchange,
             priority_dispatch=base.priority_dispatch or bool(rules.max_priority),
         )
         max_deliveries = 0 if rules.delivery_limit is None else rules.delivery_limit + 1
-        self.subscription.overrides = QueueOverrides(
-            policies, max_deliveries, self.dead_letters, self.length.acknowledged
+        applied = self._applied
+        may_dispatch = applied is not None and _dispatch_limits(rules) == _dispatch_limits(applied)
+        return QueueOverrides(
+            policies, max_deliveries, self.dead_letters, self.length.acknowledged, may_dispatch
         )
 
     def wake(self) -> None:
         """Check the rules, because messages have arrived, left or returned, or a consumer left."""
-        if self.length.is_limited or self.queue.has_timers:
+        if (queue := self.queue).rules.limits_length or queue.has_timers:
             self._woken.set()
 
     def maintain(self) -> None:
@@ -199,7 +265,10 @@ class OwnedQueue:
         If there are conditions and they hold, the queue is sealed for `SEAL_S`.
         """
         with suppress(MagnetarError):
+            if self.subscription.backlog_messages:
+                await self.apply_new_rules()
             await self.subscription.backlog_expiry.run_now()
+        self.wake()
         counts = QueueCounts(self.length.messages, self.consumers, self.dead_letters.problem or "")
         name = quoted(self.queue.name)
         if conditions.if_unused and counts.consumers:
@@ -235,7 +304,7 @@ class OwnedQueue:
 
     async def enforce_length(self) -> None:
         """Drop the oldest messages above the length limits, unless the queue rejects publishes."""
-        if self.length.is_limited and not self.rules.rejects_publishes:
+        if (rules := self.rules).limits_length and not rules.rejects_publishes:
             async with self.length_lock:
                 await self.length.drop_head()
 
@@ -245,6 +314,8 @@ class OwnedQueue:
             self._woken.clear()
             began_s = clock.monotonic_s()
             try:
+                await self.apply_new_rules()
+                began_s = clock.monotonic_s()  # waiting for a lease does not lengthen the pause
                 await self.enforce_length()
                 waits_s = [await self._expire_messages(), await self._expire_queue()]
             except MagnetarError as error:
@@ -266,13 +337,13 @@ class OwnedQueue:
         return None if due_ms is None else max(due_ms - self.clock.wall_ms(), 0) / 1000
 
     async def _expire_queue(self) -> float | None:
-        now_s = self.clock.monotonic_s()
+        rules, now_s = await self.current_rules(), self.clock.monotonic_s()
         if self.consumers:
             self._unused_since_s = None
             return None
         if self._unused_since_s is None:
             self._unused_since_s = now_s
-        limits_s = [] if self.rules.expires is None else [self.rules.expires / 1000]
+        limits_s = [] if rules.expires is None else [rules.expires / 1000]
         if self.queue.auto_delete and self._store.own.had_consumer:
             limits_s.append(RETURN_S)
         if not (limits_s or self._is_deleting):
@@ -281,3 +352,7 @@ class OwnedQueue:
             await self.delete_if_unused()
             return RETRY_S
         return left_s
+
+
+def _dispatch_limits(rules: QueueRules) -> tuple[int | None, int | None]:
+    return rules.message_ttl, rules.delivery_limit

@@ -145,7 +145,8 @@ class QueueSession:
         producer = self._producer or await self._open_producer()
         first = view.header.first_sequence_id
         known = min(max(self._stored_through + 1 - first, 0), view.count)
-        rejects = queue.length.is_limited and queue.rules.rejects_publishes
+        rules = await queue.current_rules()
+        rejects = rules.limits_length and rules.rejects_publishes
         async with queue.length_lock if rejects else nullcontext():
             end = await queue.length.fitting(view, known) if rejects else view.count
             if known < end:
@@ -321,6 +322,7 @@ class QueueSession:
         async with self._getting:
             getter = self._consumers.get(GETTER) or await self._open_consumer(pb.Attach(name="get"))
             queue.note_use()
+            await queue.apply_new_rules()
             session, deadline_s = getter.session, clock.monotonic_s() + GET_TIMEOUT_S
             session.add_permits(1)
             for _ in range(GET_TURNS):

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import IntEnum, unique
 from typing import Final
 
+from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
 from broker.topic.state.record_fields import Reader, Writer
@@ -32,6 +33,7 @@ class QueueSet(FeatureRecord):
 
 
 QueueRecord = Change | LeasesChanged | QueueSet
+_PRIORITY_OFFSET: Final = 1 << 31
 
 
 @unique
@@ -42,6 +44,8 @@ class _Kind(IntEnum):
     LEASES_CHANGED = 100
     QUEUE_SET = 101
     QUEUE_UNSET = 102
+    POLICY = 103
+    DEFAULTS = 104
 
 
 class QueueStore:
@@ -87,6 +91,12 @@ def _write(record: QueueRecord) -> Writer:
             out = _write_queue(_Kind.QUEUE, queue)
         case Change(Binding() as binding):
             out = Writer(_Kind.BINDING).values(*binding)
+        case Change(Policy() as policy):
+            out = Writer(_Kind.POLICY).values(policy.name, policy.is_operator, policy.pattern)
+            out.values(policy.apply_to, policy.priority + _PRIORITY_OFFSET, policy.definition)
+        case Change(Defaults(queue_type, delivery_limit, timeout_ms)):
+            numbers = (0 if one is None else one + 1 for one in (delivery_limit, timeout_ms))
+            out = Writer(_Kind.DEFAULTS).values(queue_type, *numbers)
         case LeasesChanged():
             return Writer(_Kind.LEASES_CHANGED).values(record.has_leases)
         case QueueSet(Queue() as queue):
@@ -119,10 +129,21 @@ def _read_binding(data: Reader) -> Binding:
     return Binding(data.text(), data.text(), data.text(), data.blob(), _flag(data))
 
 
+def _read_policy(data: Reader) -> Policy:
+    named = data.text(), _flag(data), data.text(), data.text()
+    return Policy(*named, data.number() - _PRIORITY_OFFSET, data.blob())
+
+
+def _read_defaults(data: Reader) -> Defaults:
+    return Defaults(data.text(), *(one - 1 if one else None for one in data.numbers(2)))
+
+
 _READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
     _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
     _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
+    _Kind.POLICY: lambda data: Change(_read_policy(data), _flag(data)),
+    _Kind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),
     _Kind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
     _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
     _Kind.QUEUE_UNSET: lambda _data: QueueSet(None),

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from broker.access.pattern_rules import ANY_PATTERN, DEFAULT_EXCHANGE
-from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.access.rules import CONSUME, PRODUCE, SET_LIMITS, Resource, namespace_resource
 from broker.api.connection import RevocableSession
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
@@ -33,10 +33,13 @@ from broker.features.queues.routing.names import (
     queue_topic,
     topology_topic,
 )
+from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.table import decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import BUILT_IN, Topology
 from broker.features.queues.routing.values import (
     DELAYED_PREFIX,
+    REPLY_PREFIX,
+    REPLY_TO,
     RESERVED_PREFIX,
     SUBSCRIPTION,
     Binding,
@@ -51,11 +54,13 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     MessageTooLarge,
+    NotSupported,
     OperationTimeout,
     ResourceNotFound,
     TopicNotFound,
 )
 from magnetar.topic import TopicName
+from metadata.levels import QUEUE_POLICIES
 from tenants import pattern_permissions as patterns
 from tenants.acl_index import WRITE
 from tenants.errors import NamespaceNotFound
@@ -65,8 +70,6 @@ FIND_TIMEOUT_S: Final = 2.0
 """Short, because the revocation of other clients waits for a check of permissions."""
 RETRY_S: Final = 0.01
 GENERATED_PREFIX: Final = "amq.gen-"
-REPLY_TO: Final = "amq.rabbitmq.reply-to"
-REPLY_PREFIX: Final = f"{REPLY_TO}."
 
 
 class ExchangeRequests:
@@ -172,6 +175,41 @@ class ExchangeRequests:
         resource = publish_resource(namespace, REPLY_TO if is_reply else key)
         await self._access.check(principal, PRODUCE, resource.matched_by(pattern))
 
+    def _check_level(self, what: str) -> None:
+        if self._context.level() < QUEUE_POLICIES:
+            raise NotSupported(
+                f"cannot use {what} while a broker runs release 0.3.0 or older; wait until ten"
+                " minutes after all brokers were upgraded"
+            )
+
+    # --- policies
+
+    async def check_policy(
+        self, principal: Principal, namespace: str, item: Policy | Defaults, *, remove: bool = False
+    ) -> None:
+        """Check the permissions and values for a change of a policy or of the defaults.
+
+        A policy can delete and forward the messages of any queue, so no ACL may deny that.
+        """
+        resource = Resource.named(namespace=namespace)
+        await self._access.check(principal, "policies.set", resource)
+        for operation in (PRODUCE, CONSUME, "queues.delete"):
+            await self._access.check_not_denied(principal, operation, resource)
+        is_operator = isinstance(item, Policy) and item.is_operator
+        if is_operator and self._context.settings.access.protect_limits:
+            await self._access.check(principal, SET_LIMITS, Resource())
+        await self.open_namespace(principal, namespace)
+        if not remove:
+            item.check()
+        self._check_level("the policies and defaults of queues")
+
+    async def set_policy(
+        self, principal: Principal, namespace: str, item: Policy | Defaults, *, remove: bool = False
+    ) -> None:
+        """Set or remove a policy, or set the defaults. From then on, all queues obey (Q7)."""
+        await self.check_policy(principal, namespace, item, remove=remove)
+        await self._update(namespace, Change(item, remove))
+
     # --- exchanges
 
     async def exchange(self, principal: Principal, namespace: str, name: str) -> Exchange:
@@ -265,6 +303,19 @@ class ExchangeRequests:
     ) -> None:
         """Check a declaration's permissions and values, and that its topic may be used."""
         await self.check_declaration(principal, namespace, wanted, is_generated=is_generated)
+        """Check a declaration's permissions and values."""
+        if not is_generated:
+            _check_not_reserved("a queue", wanted.name, GENERATED_PREFIX)
+        await self._on_queue(principal, "queues.declare", namespace, wanted.name)
+        _check_arguments(wanted.arguments)
+        if wanted.declared.overflow == "reject-publish-dlx":
+            self._check_level("reject-publish-dlx")
+        if (exchange := wanted.rules.dead_letter_exchange) is not None:
+            await self._on_queue(principal, CONSUME, namespace, wanted.name)
+            key = wanted.rules.dead_letter_routing_key
+            await self._may_publish(principal, namespace, exchange, key)
+            if exchange:
+                await self._check_any_queue(principal, namespace)
         async with self.in_time():
             topic = named_topic(namespace, wanted.name)
             if wanted.is_temporary:

@@ -13,10 +13,10 @@ from broker.access.rules import CONSUME
 from broker.api.refusal import Refusal
 from broker.cluster.links.link_pb2 import Attach, Outcome
 from broker.features.queues.exchanges.receiver import Held, Kind, Receiver
-from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO, queue_resource
+from broker.features.queues.requests import queue_resource
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import decode_table
-from broker.features.queues.routing.values import Queue
+from broker.features.queues.routing.values import REPLY_PREFIX, REPLY_TO, Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.features.queues.requests import REPLY_PREFIX, REPLY_TO
-from broker.features.queues.routing.values import Binding, Exchange, Queue, QueueCounts
+from broker.features.queues.routing.values import (
+    REPLY_PREFIX,
+    REPLY_TO,
+    Binding,
+    Exchange,
+    Queue,
+    QueueCounts,
+)
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing

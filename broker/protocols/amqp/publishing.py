@@ -12,9 +12,9 @@ from typing import Final
 from broker.access.rules import PRODUCE
 from broker.api.refusal import Refusal
 from broker.features.queues.exchanges.appender import QueueFull
-from broker.features.queues.requests import REPLY_TO, check_size
+from broker.features.queues.requests import check_size
 from broker.features.queues.routing.message import Message, Properties, Property, parse_properties
-from broker.features.queues.routing.values import Queue
+from broker.features.queues.routing.values import REPLY_TO, Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code
 from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from dataclasses import astuple
 from hashlib import sha256
 from heapq import nsmallest
 from typing import Any, Final, TypeVar
@@ -21,6 +22,7 @@ from broker.features.queues.requests import (
 )
 from broker.features.queues.routing.message import MAX_TTL_MS, Message, properties_of
 from broker.features.queues.routing.names import named_topic, queue_topic
+from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Exchange, Queue
@@ -32,7 +34,9 @@ from magnetar.admin.exchange_values import (
     QUEUE_ARGUMENTS,
     BindingInfo,
     ExchangeInfo,
+    QueueDefaults,
     QueueInfo,
+    QueuePolicy,
     QueueStats,
 )
 from magnetar.argument_range import check_range
@@ -156,6 +160,12 @@ class ExchangeAdministration:
     async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
         arguments = _known(info.arguments, QUEUE_ARGUMENTS)
         wanted = Queue(info.name, info.durable, info.auto_delete, arguments)
+        if wanted.declared.consumer_timeout != (
+            timeout := info.arguments.get("x-consumer-timeout")
+        ):
+            raise InvalidArgument(
+                f"invalid argument x-consumer-timeout: {quoted(timeout)}; give milliseconds"
+            )
         found = (await self._stored(namespace)).active(info.name)
         await self._requests.check_queue(require_principal(), namespace, wanted)
         if found is not None:
@@ -185,6 +195,45 @@ class ExchangeAdministration:
         return await self._requests.delete_queue(
             require_principal(), namespace, name, if_unused=if_unused, if_empty=if_empty
         )
+
+    async def policies(self, namespace: str) -> list[QueuePolicy]:
+        """Return the policies and then the operator policies, each sorted by name."""
+        by_key = (await self._topology(namespace)).policies.by_key
+        return [_policy_info(by_key[key]) for key in sorted(by_key)]
+
+    async def set_policy(
+        self, namespace: str, policy: QueuePolicy, *, dry_run: bool = False
+    ) -> None:
+        """Create or replace a policy. Raises InvalidArgument, or NotSupported during an upgrade."""
+        rules = policy.pattern, policy.apply_to, policy.priority, encode_table(policy.definition)
+        call = self._requests.check_policy if dry_run else self._requests.set_policy
+        await call(require_principal(), namespace, Policy(policy.name, policy.is_operator, *rules))
+
+    async def delete_policy(self, namespace: str, name: str, *, is_operator: bool = False) -> None:
+        """Delete a policy. Raises ResourceNotFound."""
+        principal, policy = require_principal(), Policy(name, is_operator)
+        await self._requests.check_policy(principal, namespace, policy, remove=True)
+        if (is_operator, name) not in (await self._stored(namespace)).policies.by_key:
+            kind = "operator policy" if is_operator else "policy"
+            raise ResourceNotFound(f"no {kind} {quoted(name)}; list the policies")
+        await self._requests.set_policy(principal, namespace, policy, remove=True)
+
+    async def defaults(self, namespace: str) -> QueueDefaults:
+        return QueueDefaults(*astuple((await self._topology(namespace)).policies.defaults))
+
+    async def set_defaults(
+        self, namespace: str, defaults: QueueDefaults, *, dry_run: bool = False
+    ) -> None:
+        """Replace all defaults. Raises InvalidArgument, or NotSupported during an upgrade."""
+        call = self._requests.check_policy if dry_run else self._requests.set_policy
+        await call(require_principal(), namespace, Defaults(*astuple(defaults)))
+
+
+def _policy_info(one: Policy) -> QueuePolicy:
+    definition = {**one.table}
+    return QueuePolicy(
+        one.name, one.pattern, definition, one.apply_to, one.priority, one.is_operator
+    )
 
 
 def _page(
@@ -230,12 +279,15 @@ def _plain(value: Any) -> Any:
 
 def _exchange_info(one: Exchange) -> ExchangeInfo:
     arguments = _plain(decode_table(one.arguments))
-    return ExchangeInfo(one.name, one.type, one.durable, one.auto_delete, one.internal, arguments)
+    flags = one.durable, one.auto_delete, one.internal
+    return ExchangeInfo(one.name, one.type, *flags, arguments, one.matched.policy)
 
 
 def _queue_info(namespace: str, one: Queue) -> QueueInfo:
     arguments, topic = _plain(decode_table(one.arguments)), queue_topic(namespace, one).full
-    return QueueInfo(one.name, one.durable, one.auto_delete, arguments, bool(one.holder), topic)
+    declared = one.name, one.durable, one.auto_delete, arguments, bool(one.holder)
+    policy, operator_policy, definition = one.matched
+    return QueueInfo(*declared, topic, policy, operator_policy, {**definition})
 
 
 def _binding_info(one: Binding) -> BindingInfo:

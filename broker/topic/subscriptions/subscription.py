@@ -155,6 +155,7 @@ class QueueOverrides(NamedTuple):
     max_deliveries: int
     dead_letters: DeadLetters
     on_acknowledged: Callable[[Acknowledged], None]
+    may_dispatch: bool = True
 
 
 class Subscription:
@@ -181,7 +182,7 @@ class Subscription:
         self._readable: ReadableLog = log
         """The log as the current or last consumers read it."""
         self._limits = limits
-        self.overrides: QueueOverrides | None = None
+        self.current_overrides: Callable[[], QueueOverrides] | None = None
         self.name = name
         self.meters = host.meters
         self.transactions = log.transactions
@@ -394,7 +395,14 @@ class Subscription:
         self.dispatcher.throttle.follow(self.policies)
         self.dispatcher.offer_all()
 
+    @property
+    def overrides(self) -> QueueOverrides | None:
+        """The rules of the queue that this subscription is, if any."""
+        return None if self.current_overrides is None else self.current_overrides()
+
     def may_dispatch(self) -> bool:
+        if self.current_overrides is not None and not self.current_overrides().may_dispatch:
+            return False
         return not self._recalled and self.dispatch_blocked() is None
 
     def read_epoch(self, layout_epoch: int) -> None:

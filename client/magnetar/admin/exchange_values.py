@@ -11,6 +11,7 @@ from typing import Any, Final
 EXCHANGE_ARGUMENTS: Final = ("alternate-exchange", "x-delayed-type")
 """The arguments that an exchange can have."""
 QUEUE_ARGUMENTS: Final = (
+    "x-consumer-timeout",
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-delivery-limit",
@@ -37,6 +38,7 @@ class ExchangeInfo:
         auto_delete: Whether the exchange is deleted with its last binding.
         internal: Whether only other exchanges may publish to it.
         arguments: AMQP's arguments, such as `alternate-exchange`.
+        policy: The name of the policy that applies to the exchange, or empty.
     """
 
     name: str
@@ -45,6 +47,7 @@ class ExchangeInfo:
     auto_delete: bool = False
     internal: bool = False
     arguments: dict[str, Any] = field(default_factory=dict)
+    policy: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +80,9 @@ class QueueInfo:
         arguments: The queue's rules as AMQP's arguments, such as `x-max-length`.
         exclusive: Whether the queue belongs to one AMQP connection.
         topic: The topic that has the messages. Consume its shared subscription `queue`.
+        policy: The name of the policy that applies to the queue, or empty.
+        operator_policy: The name of the operator policy that applies to it, or empty.
+        policy_definition: The combined definition of these two.
     """
 
     name: str
@@ -85,6 +91,9 @@ class QueueInfo:
     arguments: dict[str, Any] = field(default_factory=dict)
     exclusive: bool = False
     topic: str = ""
+    policy: str = ""
+    operator_policy: str = ""
+    policy_definition: dict[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,3 +111,41 @@ class QueueStats:
     messages: int = 0
     consumers: int = 0
     dead_letter_problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class QueuePolicy:
+    """Rules for all queues or exchanges with matching names, as in RabbitMQ.
+
+    Attributes:
+        name: The name. A policy and an operator policy may have the same one.
+        pattern: A regular expression in RE2's syntax that must match a part of a name.
+        definition: The rules. The keys are a queue's arguments without `x-`, such as
+            `max-length`, and `alternate-exchange` for exchanges.
+        apply_to: `all`, `queues`, `classic_queues`, `quorum_queues`, `exchanges` or `streams`.
+        priority: Of the matching policies, only the one with the highest priority applies.
+        is_operator: Whether it is an operator policy, which sets limits in addition to a policy.
+    """
+
+    name: str
+    pattern: str
+    definition: dict[str, Any]
+    apply_to: str = "all"
+    priority: int = 0
+    is_operator: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class QueueDefaults:
+    """What holds for a namespace's queues if neither an argument nor a policy sets it.
+
+    Attributes:
+        queue_type: `classic` or `quorum`, for declarations without `x-queue-type`. Empty means
+            `classic`.
+        delivery_limit: How often a message may return to a quorum queue. None means no limit.
+        consumer_timeout_ms: How long an AMQP consumer may hold a message. None means no limit.
+    """
+
+    queue_type: str = ""
+    delivery_limit: int | None = None
+    consumer_timeout_ms: int | None = None

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from magnetar.admin.codec import read, table_text
-from magnetar.admin.exchange_values import QueueInfo, QueueStats
+from magnetar.admin.codec import fill, read, table_text
+from magnetar.admin.exchange_values import QueueDefaults, QueueInfo, QueuePolicy, QueueStats
 from magnetar.admin.topology_pages import NAMESPACE, all_pages
 from magnetar.admin.transport import Transport, invoke
+from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -68,7 +69,8 @@ class Queues:
             arguments: The rules: `x-message-ttl` and `x-expires` in milliseconds,
                 `x-dead-letter-exchange`, `x-dead-letter-routing-key`, `x-max-length`,
                 `x-max-length-bytes`, `x-overflow`, `x-max-priority`, `x-delivery-limit`,
-                `x-single-active-consumer` and `x-queue-type`. Any other name is refused.
+                `x-consumer-timeout`, `x-single-active-consumer` and `x-queue-type`. Any other name
+                is refused.
             dry_run: Only check the call.
             namespace: The namespace, as `tenant/namespace`.
 
@@ -130,3 +132,90 @@ class Queues:
             namespace=namespace, queue=name, if_unused=if_unused, if_empty=if_empty
         )
         return (await invoke(self._transport, "DeleteQueue", request, pb.CountReply)).count
+
+    async def policies(self, *, namespace: str = NAMESPACE) -> tuple[QueuePolicy, ...]:
+        """List the policies of queues and exchanges.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+
+        Returns:
+            The policies and then the operator policies, each sorted by name.
+        """
+        request = pb.TopologyRequest(namespace=namespace)
+        reply = await invoke(self._transport, "ListQueuePolicies", request, pb.QueuePoliciesReply)
+        return tuple(read(QueuePolicy, one) for one in reply.policies)
+
+    async def set_policy(
+        self, policy: QueuePolicy, *, dry_run: bool = False, namespace: str = NAMESPACE
+    ) -> None:
+        """Create or replace a policy. It applies to existing queues and their messages at once.
+
+        Args:
+            policy: The policy.
+            dry_run: Only check the call.
+            namespace: The namespace, as `tenant/namespace`.
+
+        Raises:
+            InvalidArgument: The pattern, a key or a value is invalid.
+            NotSupported: A broker runs a release without policies.
+        """
+        request = pb.SetQueuePolicyRequest(namespace=namespace, dry_run=dry_run)
+        _fill(request.policy, policy)
+        await invoke(self._transport, "SetQueuePolicy", request, pb.DoneReply)
+
+    async def delete_policy(
+        self, name: str, *, is_operator: bool = False, namespace: str = NAMESPACE
+    ) -> None:
+        """Delete a policy.
+
+        Args:
+            name: The policy's name.
+            is_operator: Delete the operator policy of this name.
+            namespace: The namespace, as `tenant/namespace`.
+
+        Raises:
+            ResourceNotFound: The policy does not exist.
+        """
+        request = pb.DeleteQueuePolicyRequest(
+            namespace=namespace, name=name, is_operator=is_operator
+        )
+        await invoke(self._transport, "DeleteQueuePolicy", request, pb.DoneReply)
+
+    async def defaults(self, *, namespace: str = NAMESPACE) -> QueueDefaults:
+        """Return the defaults of a namespace's queues.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+
+        Returns:
+            The defaults. All are unset in a new namespace.
+        """
+        request = pb.TopologyRequest(namespace=namespace)
+        reply = await invoke(self._transport, "GetQueueDefaults", request, pb.QueueDefaultsReply)
+        return read(QueueDefaults, reply.defaults)
+
+    async def set_defaults(
+        self, defaults: QueueDefaults, *, dry_run: bool = False, namespace: str = NAMESPACE
+    ) -> None:
+        """Replace all defaults of a namespace's queues. Existing queues keep their type.
+
+        Args:
+            defaults: The new defaults.
+            dry_run: Only check the call.
+            namespace: The namespace, as `tenant/namespace`.
+
+        Raises:
+            InvalidArgument: A value is invalid.
+            NotSupported: A broker runs a release without these defaults.
+        """
+        request = pb.SetQueueDefaultsRequest(namespace=namespace, dry_run=dry_run)
+        _fill(request.defaults, defaults)
+        await invoke(self._transport, "SetQueueDefaults", request, pb.DoneReply)
+
+
+def _fill(message: object, value: QueuePolicy | QueueDefaults) -> None:
+    try:
+        fill(message, value)
+    except (TypeError, ValueError) as error:
+        raise InvalidArgument(f"invalid {type(value).__name__}: {error}") from None

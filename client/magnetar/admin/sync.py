@@ -245,6 +245,11 @@ class Queues(_Blocking[AsyncQueues]):
     create = _blocking(AsyncQueues.create)
     purge = _blocking(AsyncQueues.purge)
     delete = _blocking(AsyncQueues.delete)
+    policies = _blocking(AsyncQueues.policies)
+    set_policy = _blocking(AsyncQueues.set_policy)
+    delete_policy = _blocking(AsyncQueues.delete_policy)
+    defaults = _blocking(AsyncQueues.defaults)
+    set_defaults = _blocking(AsyncQueues.set_defaults)
 
 
 class Brokers(_Blocking[AsyncBrokers]):

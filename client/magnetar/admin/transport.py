@@ -65,6 +65,8 @@ READS = frozenset(
         "RouteMessage",
         "ListQueues",
         "GetQueue",
+        "ListQueuePolicies",
+        "GetQueueDefaults",
     }
 )
 """The calls that change nothing."""
@@ -95,6 +97,8 @@ REPEATABLE = READS | {
     "CreateExchange",
     "CreateBinding",
     "CreateQueue",
+    "SetQueuePolicy",
+    "SetQueueDefaults",
 }
 """The idempotent calls, which are retried if their reply is lost."""
 

@@ -6691,12 +6691,14 @@ class ExchangeInfo(_message.Message):
     AUTO_DELETE_FIELD_NUMBER: _builtins.int
     INTERNAL_FIELD_NUMBER: _builtins.int
     ARGUMENTS_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _builtins.str
     durable: _builtins.bool
     auto_delete: _builtins.bool
     internal: _builtins.bool
     arguments: _builtins.str
+    policy: _builtins.str
     def __init__(
         self,
         *,
@@ -6706,10 +6708,11 @@ class ExchangeInfo(_message.Message):
         auto_delete: _builtins.bool = ...,
         internal: _builtins.bool = ...,
         arguments: _builtins.str = ...,
+        policy: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "auto_delete", b"auto_delete", "durable", b"durable", "internal", b"internal", "name", b"name", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "auto_delete", b"auto_delete", "durable", b"durable", "internal", b"internal", "name", b"name", "policy", b"policy", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6756,12 +6759,19 @@ class QueueInfo(_message.Message):
     ARGUMENTS_FIELD_NUMBER: _builtins.int
     EXCLUSIVE_FIELD_NUMBER: _builtins.int
     TOPIC_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    OPERATOR_POLICY_FIELD_NUMBER: _builtins.int
+    POLICY_DEFINITION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     durable: _builtins.bool
     auto_delete: _builtins.bool
     arguments: _builtins.str
     exclusive: _builtins.bool
     topic: _builtins.str
+    policy: _builtins.str
+    operator_policy: _builtins.str
+    policy_definition: _builtins.str
+    """A JSON object, or empty."""
     def __init__(
         self,
         *,
@@ -6771,10 +6781,13 @@ class QueueInfo(_message.Message):
         arguments: _builtins.str = ...,
         exclusive: _builtins.bool = ...,
         topic: _builtins.str = ...,
+        policy: _builtins.str = ...,
+        operator_policy: _builtins.str = ...,
+        policy_definition: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "auto_delete", b"auto_delete", "durable", b"durable", "exclusive", b"exclusive", "name", b"name", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "auto_delete", b"auto_delete", "durable", b"durable", "exclusive", b"exclusive", "name", b"name", "operator_policy", b"operator_policy", "policy", b"policy", "policy_definition", b"policy_definition", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6808,6 +6821,198 @@ class QueueStats(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___QueueStats: _TypeAlias = QueueStats  # noqa: Y015
+
+@_typing.final
+class QueuePolicy(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    APPLY_TO_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    IS_OPERATOR_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    pattern: _builtins.str
+    definition: _builtins.str
+    """A JSON object."""
+    apply_to: _builtins.str
+    priority: _builtins.int
+    is_operator: _builtins.bool
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        pattern: _builtins.str = ...,
+        definition: _builtins.str = ...,
+        apply_to: _builtins.str = ...,
+        priority: _builtins.int = ...,
+        is_operator: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apply_to", b"apply_to", "definition", b"definition", "is_operator", b"is_operator", "name", b"name", "pattern", b"pattern", "priority", b"priority"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueuePolicy: _TypeAlias = QueuePolicy  # noqa: Y015
+
+@_typing.final
+class QueuePoliciesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueuePolicy]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        policies: _abc.Iterable[Global___QueuePolicy] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "policies", b"policies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueuePoliciesReply: _TypeAlias = QueuePoliciesReply  # noqa: Y015
+
+@_typing.final
+class SetQueuePolicyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    dry_run: _builtins.bool
+    @_builtins.property
+    def policy(self) -> Global___QueuePolicy: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        policy: Global___QueuePolicy | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "namespace", b"namespace", "policy", b"policy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetQueuePolicyRequest: _TypeAlias = SetQueuePolicyRequest  # noqa: Y015
+
+@_typing.final
+class DeleteQueuePolicyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    IS_OPERATOR_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    name: _builtins.str
+    is_operator: _builtins.bool
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        name: _builtins.str = ...,
+        is_operator: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_operator", b"is_operator", "name", b"name", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteQueuePolicyRequest: _TypeAlias = DeleteQueuePolicyRequest  # noqa: Y015
+
+@_typing.final
+class QueueDefaults(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_TYPE_FIELD_NUMBER: _builtins.int
+    DELIVERY_LIMIT_FIELD_NUMBER: _builtins.int
+    CONSUMER_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    queue_type: _builtins.str
+    delivery_limit: _builtins.int
+    consumer_timeout_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        queue_type: _builtins.str = ...,
+        delivery_limit: _builtins.int | None = ...,
+        consumer_timeout_ms: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_consumer_timeout_ms", b"_consumer_timeout_ms", "_delivery_limit", b"_delivery_limit", "consumer_timeout_ms", b"consumer_timeout_ms", "delivery_limit", b"delivery_limit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_consumer_timeout_ms", b"_consumer_timeout_ms", "_delivery_limit", b"_delivery_limit", "consumer_timeout_ms", b"consumer_timeout_ms", "delivery_limit", b"delivery_limit", "queue_type", b"queue_type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__consumer_timeout_ms: _TypeAlias = _typing.Literal["consumer_timeout_ms"]  # noqa: Y015
+    _WhichOneofArgType__consumer_timeout_ms: _TypeAlias = _typing.Literal["_consumer_timeout_ms", b"_consumer_timeout_ms"]  # noqa: Y015
+    _WhichOneofReturnType__delivery_limit: _TypeAlias = _typing.Literal["delivery_limit"]  # noqa: Y015
+    _WhichOneofArgType__delivery_limit: _TypeAlias = _typing.Literal["_delivery_limit", b"_delivery_limit"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__consumer_timeout_ms) -> _WhichOneofReturnType__consumer_timeout_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__delivery_limit) -> _WhichOneofReturnType__delivery_limit | None: ...
+
+Global___QueueDefaults: _TypeAlias = QueueDefaults  # noqa: Y015
+
+@_typing.final
+class QueueDefaultsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def defaults(self) -> Global___QueueDefaults: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        defaults: Global___QueueDefaults | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults", "error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults", "error", b"error"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueDefaultsReply: _TypeAlias = QueueDefaultsReply  # noqa: Y015
+
+@_typing.final
+class SetQueueDefaultsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    DEFAULTS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    dry_run: _builtins.bool
+    @_builtins.property
+    def defaults(self) -> Global___QueueDefaults: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        defaults: Global___QueueDefaults | None = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["defaults", b"defaults", "dry_run", b"dry_run", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetQueueDefaultsRequest: _TypeAlias = SetQueueDefaultsRequest  # noqa: Y015
 
 @_typing.final
 class TopologyRequest(_message.Message):

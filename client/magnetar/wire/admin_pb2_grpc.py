@@ -544,6 +544,31 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteQueueRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.ListQueuePolicies = channel.unary_unary(
+                '/magnetar.v1.Admin/ListQueuePolicies',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.QueuePoliciesReply.FromString,
+                _registered_method=True)
+        self.SetQueuePolicy = channel.unary_unary(
+                '/magnetar.v1.Admin/SetQueuePolicy',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetQueuePolicyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.DeleteQueuePolicy = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteQueuePolicy',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteQueuePolicyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.GetQueueDefaults = channel.unary_unary(
+                '/magnetar.v1.Admin/GetQueueDefaults',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.QueueDefaultsReply.FromString,
+                _registered_method=True)
+        self.SetQueueDefaults = channel.unary_unary(
+                '/magnetar.v1.Admin/SetQueueDefaults',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetQueueDefaultsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.Diagnose = channel.unary_unary(
                 '/magnetar.v1.Admin/Diagnose',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DiagnoseRequest.SerializeToString,
@@ -1320,6 +1345,36 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListQueuePolicies(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetQueuePolicy(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteQueuePolicy(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetQueueDefaults(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetQueueDefaults(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Diagnose(self, request, context):
         """Finds the problems of the cluster or of one topic.
         """
@@ -1983,6 +2038,31 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteQueue,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteQueueRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'ListQueuePolicies': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQueuePolicies,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.QueuePoliciesReply.SerializeToString,
+            ),
+            'SetQueuePolicy': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetQueuePolicy,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetQueuePolicyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'DeleteQueuePolicy': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteQueuePolicy,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteQueuePolicyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'GetQueueDefaults': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetQueueDefaults,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.QueueDefaultsReply.SerializeToString,
+            ),
+            'SetQueueDefaults': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetQueueDefaults,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetQueueDefaultsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'Diagnose': grpc.unary_unary_rpc_method_handler(
                     servicer.Diagnose,
@@ -4854,6 +4934,141 @@ class Admin:
             '/magnetar.v1.Admin/DeleteQueue',
             magnetar_dot_wire_dot_admin__pb2.DeleteQueueRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListQueuePolicies(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListQueuePolicies',
+            magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.QueuePoliciesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetQueuePolicy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetQueuePolicy',
+            magnetar_dot_wire_dot_admin__pb2.SetQueuePolicyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteQueuePolicy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteQueuePolicy',
+            magnetar_dot_wire_dot_admin__pb2.DeleteQueuePolicyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetQueueDefaults(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetQueueDefaults',
+            magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.QueueDefaultsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetQueueDefaults(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetQueueDefaults',
+            magnetar_dot_wire_dot_admin__pb2.SetQueueDefaultsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -183,6 +183,11 @@ class AdminStub:
     PurgeQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.CountReply]
     """This call and the next return the number of deleted messages."""
     DeleteQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteQueueRequest, _admin_pb2.CountReply]
+    ListQueuePolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.QueuePoliciesReply]
+    SetQueuePolicy: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetQueuePolicyRequest, _admin_pb2.DoneReply]
+    DeleteQueuePolicy: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteQueuePolicyRequest, _admin_pb2.DoneReply]
+    GetQueueDefaults: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.QueueDefaultsReply]
+    SetQueueDefaults: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetQueueDefaultsRequest, _admin_pb2.DoneReply]
     Diagnose: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]
     """Finds the problems of the cluster or of one topic."""
     ListTopicUsage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]
@@ -372,6 +377,11 @@ class AdminAsyncStub(AdminStub):
     PurgeQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """This call and the next return the number of deleted messages."""
     DeleteQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteQueueRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    ListQueuePolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.QueuePoliciesReply]  # type: ignore[assignment]
+    SetQueuePolicy: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetQueuePolicyRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    DeleteQueuePolicy: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteQueuePolicyRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    GetQueueDefaults: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.QueueDefaultsReply]  # type: ignore[assignment]
+    SetQueueDefaults: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetQueueDefaultsRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     Diagnose: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiagnoseRequest, _admin_pb2.DiagnoseReply]  # type: ignore[assignment]
     """Finds the problems of the cluster or of one topic."""
     ListTopicUsage: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicUsageRequest, _admin_pb2.ListTopicUsageReply]  # type: ignore[assignment]
@@ -1170,6 +1180,41 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.DeleteQueueRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListQueuePolicies(
+        self,
+        request: _admin_pb2.TopologyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.QueuePoliciesReply, _abc.Awaitable[_admin_pb2.QueuePoliciesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetQueuePolicy(
+        self,
+        request: _admin_pb2.SetQueuePolicyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteQueuePolicy(
+        self,
+        request: _admin_pb2.DeleteQueuePolicyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetQueueDefaults(
+        self,
+        request: _admin_pb2.TopologyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.QueueDefaultsReply, _abc.Awaitable[_admin_pb2.QueueDefaultsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetQueueDefaults(
+        self,
+        request: _admin_pb2.SetQueueDefaultsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def Diagnose(

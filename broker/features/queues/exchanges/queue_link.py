@@ -9,6 +9,7 @@ from broker.cluster.links.link_pb2 import Count, Empty, Open, Request, Response
 from broker.features.queues.exchanges.appender import Appender
 from broker.features.queues.exchanges.receiver import Receiver
 from broker.features.queues.records import encode_change
+from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.values import Change, Queue, QueueCounts
 from magnetar.errors import MagnetarError, TopicNotFound
 
@@ -29,9 +30,11 @@ class QueueLink(Link):
         on_missing: Callable[[TopicNotFound], Awaitable[MagnetarError]] | None = None,
         *,
         create: bool = False,
+        current_policies: Callable[[], Policies | None] = lambda: None,
     ) -> None:
         super().__init__(context, on_closed)
-        self.queue = queue
+        self._queue = queue
+        self._current_policies = current_policies
         self.appender = Appender(self, queue)
         self.receiver = Receiver(self, queue)
         self._find_owner = find_owner
@@ -42,6 +45,19 @@ class QueueLink(Link):
             create=create,
             producer_name=self.appender.producer_name,
         )
+
+    @property
+    def queue(self) -> Queue:
+        """The queue with the latest policies that this broker knows."""
+        if (policies := self._current_policies()) is not None:
+            self._queue = self._queue.under(policies)
+        return self._queue
+
+    def touch(self) -> None:
+        """Restart the idle timeout, and keep the policies current while there are consumers."""
+        super().touch()
+        if self.receiver.is_busy:
+            self._current_policies()
 
     async def count(self, request: Count) -> QueueCounts:
         """Return the queue's counts. Raises ResourceInUse if the request's conditions fail."""

@@ -15,6 +15,7 @@ from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
 from broker.topic.on_done import OnDone
@@ -68,6 +69,7 @@ class Router:
                 partial(self._locator.owner_of, namespace, queue, False),
                 partial(self._links.__delitem__, key),
                 partial(self._on_missing, namespace, queue),
+                current_policies=partial(self.current_policies, namespace),
             )
             if self._is_closed:
                 found.close()
@@ -145,6 +147,11 @@ class Router:
     async def topology(self, namespace: str) -> Topology:
         """Wait for a lease, and return a namespace's topology. Use it before the next `await`."""
         return await self.follower(namespace).topology()
+
+    def current_policies(self, namespace: str) -> Policies | None:
+        """Return a namespace's policies. Without a lease, ask for one and return None."""
+        topology = None if self._is_closed else self.follower(namespace).current
+        return None if topology is None else topology.policies
 
     def keep_following(self, namespace: str) -> None:
         """Keep the link to a namespace's coordinator from closing as idle."""

@@ -1,6 +1,7 @@
 """Exchanges, queues and bindings as values, and the routing of a message. It does no I/O.
 
 - `values`: exchanges, queues and bindings, and the rules in a queue's arguments.
+- `policies`: the policies and defaults of a namespace, which add to those rules.
 - `topology`: all of them for one namespace. It finds the queues of a message.
 - `matchers`: the bindings of one exchange, by its type.
 - `names`: the topics of queues and exchanges.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from broker.features.queues.routing.matchers import MATCHERS, Bindings, Matcher
 from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.policies import NO_POLICIES, Defaults, Policy
 from broker.features.queues.routing.values import (
     DELAYED_PREFIX,
     DELAYED_TYPE,
@@ -40,6 +42,7 @@ class Topology:
     def __init__(self) -> None:
         self.exchanges = dict(BUILT_IN)
         self.queues: dict[str, Queue] = {}
+        self.policies = NO_POLICIES
         self._from: dict[str, Matcher] = {}
         self._to: dict[tuple[bool, str], Bindings] = {}
         self._bindings = 0
@@ -80,7 +83,10 @@ class Topology:
     def snapshot(self) -> list[Change]:
         """Return the changes that rebuild this topology from an empty one."""
         declared = [one for one in self.exchanges.values() if one.name not in BUILT_IN]
+        defaults = self.policies.defaults
         return [
+            *map(Change, self.policies.by_key.values()),
+            *([] if defaults == Defaults() else [Change(defaults)]),
             *map(Change, declared),
             *map(Change, self.queues.values()),
             *map(Change, self.bindings()),
@@ -89,6 +95,12 @@ class Topology:
     def apply(self, change: Change) -> None:
         """Apply a change that the coordinator has validated."""
         match change.item:
+            case Policy() | Defaults() as item:
+                self.policies = policies = self.policies.changed(item, is_removal=change.is_removal)
+                for name, exchange in self.exchanges.items():
+                    self.exchanges[name] = replace(exchange, policies=policies)
+                for name, queue in self.queues.items():
+                    self.queues[name] = queue.under(policies)
             case Binding() as binding:
                 (self._unbind if change.is_removal else self._bind)(binding)
             case Exchange(name) if change.is_removal:
@@ -96,9 +108,9 @@ class Topology:
                     self._unbind(one)
                 self.exchanges.pop(name, None)
             case Exchange(name) as exchange:
-                self.exchanges[name] = exchange
+                self.exchanges[name] = replace(exchange, policies=self.policies)
             case Queue(name) as queue:
-                self.queues[name] = queue
+                self.queues[name] = queue.under(self.policies)
                 if change.is_removal or queue.state is QueueState.DELETING:
                     for one in [*self.bindings_to(name)]:
                         self._unbind(one)
@@ -144,7 +156,8 @@ class Topology:
                 continue
             matcher = self._from.get(current.name)
             matched = [*matcher.match(keys, headers)] if matcher else []
-            following = [] if matched or current.alternate is None else [current.alternate]
+            alternate = None if matched else current.alternate_in_effect
+            following = [] if alternate is None else [alternate]
             for one in matched:
                 if one.to_exchange:
                     following.append(one.destination)

@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields, replace
 from enum import IntEnum, StrEnum
 from functools import cached_property
 from typing import Final, NamedTuple
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.queues.routing.message import MAX_TTL_MS
-from broker.features.queues.routing.table import Table, decode_table, short_string
+from broker.features.queues.routing.policies import (
+    CLASSIC,
+    EXCHANGE,
+    MAX_DELIVERY_LIMIT,
+    MAX_NUMBER,
+    NO_POLICIES,
+    OVERFLOWS,
+    QUORUM,
+    Defaults,
+    Matched,
+    Policies,
+    Policy,
+)
+from broker.features.queues.routing.table import Table, decode_table, replace_fields, short_string
 from broker.topic.state.record_format import FeatureRecord
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported, ResourceExists
@@ -18,8 +31,9 @@ SUBSCRIPTION: Final = QUEUE_SUBSCRIPTION
 RESERVED_PREFIX: Final = "amq."
 DELAYED_PREFIX: Final = "amq.delayed."
 """The queue with this prefix and an exchange's name has the exchange's delayed messages."""
+REPLY_TO: Final = "amq.rabbitmq.reply-to"
+REPLY_PREFIX: Final = f"{REPLY_TO}."
 DELAYED_TYPE: Final = "x-delayed-message"
-MAX_NUMBER: Final = (1 << 63) - 1
 
 
 class QueueLocked(ConsumerBusy):
@@ -45,6 +59,19 @@ class Exchange:
     auto_delete: bool = False
     internal: bool = False
     arguments: bytes = b""
+    policies: Policies = field(default=NO_POLICIES, compare=False, repr=False)
+    """Those of its namespace. The topology sets them."""
+
+    @cached_property
+    def matched(self) -> Matched:
+        """The policies that apply to the exchange."""
+        return self.policies.match(self.name, EXCHANGE)
+
+    @cached_property
+    def alternate_in_effect(self) -> str | None:
+        """The declared alternate exchange, or else that of its policy."""
+        declared = self.alternate
+        return self.matched.definition.get("alternate-exchange") if declared is None else declared
 
     @cached_property
     def match_type(self) -> MatchType:
@@ -85,7 +112,9 @@ class QueueRules:
     max_priority: int | None = None
     delivery_limit: int | None = None
     single_active_consumer: bool = False
-    queue_type: str = "classic"
+    queue_type: str = CLASSIC
+    consumer_timeout: int | None = None
+    """In milliseconds. It plays no part in whether two declarations agree."""
 
     @classmethod
     def parse(cls, table: Table) -> QueueRules:
@@ -95,7 +124,8 @@ class QueueRules:
             raise InvalidArgument("x-dead-letter-routing-key needs x-dead-letter-exchange")
         if not isinstance(is_single := table.get("x-single-active-consumer", False), bool):
             raise InvalidArgument("x-single-active-consumer must be true or false")
-        limit = _number(table, "x-delivery-limit", -1, (1 << 31) - 2)
+        limit = _number(table, "x-delivery-limit", -1, MAX_DELIVERY_LIMIT)
+        timeout = table.get("x-consumer-timeout")  # 0.3.0 has stored queues with any value
         return cls(
             _number(table, "x-message-ttl", 0, MAX_TTL_MS),
             _number(table, "x-expires", 1, MAX_TTL_MS),
@@ -103,17 +133,23 @@ class QueueRules:
             key,
             _number(table, "x-max-length", 0, MAX_NUMBER),
             _number(table, "x-max-length-bytes", 0, MAX_NUMBER),
-            _choice(table, "x-overflow", "drop-head", "reject-publish"),
+            _choice(table, "x-overflow", *OVERFLOWS),
             _number(table, "x-max-priority", 0, 255),
             None if limit == -1 else limit,
             is_single,
-            _choice(table, "x-queue-type", "classic", "quorum"),
+            _choice(table, "x-queue-type", CLASSIC, QUORUM),
+            timeout if type(timeout) is int and timeout >= 0 else None,
         )
+
+    @property
+    def limits_length(self) -> bool:
+        """Whether there is a limit on the number or the bytes of the messages."""
+        return self.max_length is not None or self.max_length_bytes is not None
 
     @property
     def rejects_publishes(self) -> bool:
         """Whether a full queue refuses new messages instead of dropping its oldest."""
-        return self.overflow == "reject-publish"
+        return self.overflow != "drop-head"
 
 
 class QueueState(IntEnum):
@@ -139,11 +175,47 @@ class Queue:
     generation: int = 0
     """Distinguishes this queue from an earlier one with the same name."""
     state: QueueState = QueueState.ACTIVE
+    policies: Policies = field(default=NO_POLICIES, compare=False, repr=False)
+    """Those of its namespace. They are stored in the topology, and not with the queue."""
+
+    def under(self, policies: Policies) -> Queue:
+        """Return the same queue with these policies."""
+        return self if policies is self.policies else replace(self, policies=policies)
+
+    @cached_property
+    def declared(self) -> QueueRules:
+        """The parsed arguments. Raises InvalidArgument."""
+        return QueueRules.parse(decode_table(self.arguments))
+
+    @property
+    def _is_internal(self) -> bool:
+        return self.name.startswith((DELAYED_PREFIX, REPLY_PREFIX))
+
+    @cached_property
+    def matched(self) -> Matched:
+        """The policies that apply to the queue."""
+        policies = NO_POLICIES if self._is_internal else self.policies
+        return policies.match(self.name, self.declared.queue_type)
 
     @cached_property
     def rules(self) -> QueueRules:
-        """The parsed arguments. Raises InvalidArgument."""
-        return QueueRules.parse(decode_table(self.arguments))
+        """The rules in effect, from arguments, policies and defaults. Raises InvalidArgument."""
+        queue_type = self.declared.queue_type
+        if self._is_internal or (self.policies is NO_POLICIES and queue_type == CLASSIC):
+            return self.declared
+        arguments, definition = decode_table(self.arguments), self.matched.definition
+        return QueueRules.parse(self.policies.in_effect(arguments, queue_type, definition))
+
+    @property
+    def _has_type(self) -> bool:
+        return bool(decode_table(self.arguments).get("x-queue-type"))
+
+    def with_default_type(self, defaults: Defaults) -> Queue:
+        """Return this declaration with the default type, if it has none and can have that one."""
+        can_be_quorum = self.durable and not (self.holder or self.auto_delete)
+        if defaults.queue_type != QUORUM or not can_be_quorum or self._has_type:
+            return self
+        return replace(self, arguments=replace_fields(self.arguments, {"x-queue-type": QUORUM}))
 
     @property
     def is_temporary(self) -> bool:
@@ -177,8 +249,11 @@ class Queue:
             raise QueueLocked(f"{what} exists, and is not exclusive; use another name")
         for name in ("auto_delete",) if self.holder else ("auto_delete", "durable"):
             _check_same(what, name, self, wanted)
+        if self._has_type:  # a new default does not lock clients out of a queue without a type
+            wanted = wanted.with_default_type(self.policies.defaults)
         for one in fields(QueueRules):
-            _check_same(what, one.name, self.rules, wanted.rules, is_argument=True)
+            if one.name != "consumer_timeout":
+                _check_same(what, one.name, self.declared, wanted.declared, is_argument=True)
 
 
 class Binding(NamedTuple):
@@ -192,7 +267,7 @@ class Binding(NamedTuple):
     to_exchange: bool = False
 
 
-Item = Exchange | Queue | Binding
+Item = Exchange | Queue | Binding | Policy | Defaults
 
 
 @dataclass(frozen=True, slots=True)

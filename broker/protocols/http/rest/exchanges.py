@@ -44,12 +44,16 @@ class ExchangeSettings(QueueSettings):
 
 class Exchange(ExchangeSettings):
     name: str
+    policy: str
 
 
 class Queue(QueueSettings):
     name: str
     exclusive: bool
     topic: str
+    policy: str
+    operator_policy: str
+    policy_definition: MapOf[str, Any]
 
 
 class QueueCounts(Model):

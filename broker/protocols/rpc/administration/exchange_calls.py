@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill, read, table_of
-from magnetar.admin.exchange_values import BindingInfo, ExchangeInfo, QueueInfo
+from magnetar.admin.exchange_values import (
+    BindingInfo,
+    ExchangeInfo,
+    QueueDefaults,
+    QueueInfo,
+    QueuePolicy,
+)
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -89,3 +95,29 @@ class ExchangeCalls:
         reply.count = await self._exchanges.delete_queue(
             request.namespace, request.queue, if_unused=request.if_unused, if_empty=request.if_empty
         )
+
+    async def ListQueuePolicies(
+        self, request: pb.TopologyRequest, reply: pb.QueuePoliciesReply
+    ) -> None:
+        for one in await self._exchanges.policies(request.namespace):
+            fill(reply.policies.add(), one)
+
+    async def SetQueuePolicy(self, request: pb.SetQueuePolicyRequest, _: pb.DoneReply) -> None:
+        policy = read(QueuePolicy, request.policy)
+        await self._exchanges.set_policy(request.namespace, policy, dry_run=request.dry_run)
+
+    async def DeleteQueuePolicy(
+        self, request: pb.DeleteQueuePolicyRequest, _: pb.DoneReply
+    ) -> None:
+        await self._exchanges.delete_policy(
+            request.namespace, request.name, is_operator=request.is_operator
+        )
+
+    async def GetQueueDefaults(
+        self, request: pb.TopologyRequest, reply: pb.QueueDefaultsReply
+    ) -> None:
+        fill(reply.defaults, await self._exchanges.defaults(request.namespace))
+
+    async def SetQueueDefaults(self, request: pb.SetQueueDefaultsRequest, _: pb.DoneReply) -> None:
+        defaults = read(QueueDefaults, request.defaults)
+        await self._exchanges.set_defaults(request.namespace, defaults, dry_run=request.dry_run)

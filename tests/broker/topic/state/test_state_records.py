@@ -21,6 +21,7 @@ from broker.features.groups.api import (
 from broker.features.mqtt import records as mqtt
 from broker.features.mqtt.store import MqttStore
 from broker.features.queues.records import LeasesChanged, QueueSet
+from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
 from broker.features.transactions import records as coordinator
 from broker.features.transactions.api import Use
@@ -103,6 +104,8 @@ RECORDS: dict[str, StateRecord] = {
     "exchange_changed": Change(Exchange("é", "topic", True, False, True, b"\x01aV")),
     "queue_changed": Change(QUEUE, is_removal=True),
     "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
+    "queue_policy_changed": Change(Policy("é", True, "^a", "queues", -3, b"\x01aV")),
+    "queue_defaults_changed": Change(Defaults("quorum", 0, None)),
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
     "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
