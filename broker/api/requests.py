@@ -500,7 +500,7 @@ class OpenConsumer:
     schema: SchemaInfo | None = None
     """If set, a new consumer is refused unless this schema can read the topic's messages."""
     whole_entries: bool = False
-    """If true, an entry is not split to fit permits or limits, and only compaction cuts it."""
+    """If true, only compaction cuts an entry. It is divided to share work, not to fit limits."""
     cuts_erased: bool = False
     """If true, so does erasure (C6), when all that is left of the entry is sent at once."""
     priority_level: int = 0

@@ -322,7 +322,7 @@ class Dispatcher:
         self.reader.begin_turn()
         self._host.expiry.begin_turn()
         self.outcomes.release_due()
-        self.sender.begin_turn(TURN_BYTES)
+        self.sender.begin_turn(TURN_BYTES, len(self.consumers))
         if self._ordered is None:
             self._plain.run()
         else:

@@ -75,6 +75,8 @@ class InFlightEntries:
         self._late: list[Key] = []
         """A heap of the entries that were sent out of log order."""
         self.messages = 0
+        self.acknowledged = 0
+        """How many messages have been acknowledged while they were in flight."""
         self.abort_epoch = 0
         self.sent_end = 0
         """The ordinal after the highest one that a client may have. `clear` keeps it."""
@@ -135,7 +137,9 @@ class InFlightEntries:
     def settle(self, key: Key, mask: int) -> int:
         """Stop tracking acknowledged messages, and return a bitmap of the removed messages."""
         sent = self.entries.get(key)
-        return 0 if sent is None else self._remove(key, sent, mask)
+        removed = 0 if sent is None else self._remove(key, sent, mask)
+        self.acknowledged += removed.bit_count()
+        return removed
 
     def settle_below(self, floor: int) -> list[tuple[InFlightEntry, int]]:
         """Remove and return the in-flight messages before the message offset `floor`."""
@@ -156,6 +160,7 @@ class InFlightEntries:
         if below > 0:
             hit = self._remove(key, sent, full_mask(below))
             if hit:
+                self.acknowledged += hit.bit_count()
                 settled.append((sent, hit))
         return key not in self.entries
 

@@ -115,6 +115,8 @@ class OrderedTurn:
         body = sender.cache.get(entry.key)
         if body is None:
             return False
+        if owner is None:
+            capacity = min(capacity, sender.step)
         capacity = sender.throttle.affordable(body, capacity)
         run, withdrawn, history = 0, False, (-1, "", False)
         while state is not None and run.bit_count() < capacity:

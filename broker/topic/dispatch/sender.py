@@ -18,7 +18,7 @@ from broker.topic.dispatch.masks import in_order
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.picker import ConsumerPicker
-from broker.topic.dispatch.shares import divide
+from broker.topic.dispatch.shares import Pace, divide
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.throttle import DispatchThrottle
 from broker.topic.dispatch.waiting import Wait, Waiting
@@ -89,6 +89,9 @@ class SenderHost(Protocol):
     def is_queue(self) -> bool: ...
 
     @property
+    def backlog_messages(self) -> int: ...
+
+    @property
     def policies(self) -> TopicPolicies: ...
 
     @property
@@ -138,6 +141,10 @@ class Sender:
         self.has_untracked = False
         self.is_queue = False
         """Whether consumers take turns message by message, and redeliveries keep their order."""
+        self._pace = Pace()
+        self._consumers = 0
+        self.step = NO_BOUND
+        """How many messages a consumer gets before it is the next one's turn."""
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
@@ -157,8 +164,8 @@ class Sender:
 
     # --- turns
 
-    def begin_turn(self, budget: int) -> None:
-        """Start a dispatch turn that may send `budget` bytes.
+    def begin_turn(self, budget: int, consumers: int) -> None:
+        """Start a dispatch turn that may send `budget` bytes to this number of consumers.
 
         Splitting batches and skipping entries are also charged to the budget.
         """
@@ -168,7 +175,17 @@ class Sender:
         if self.host.is_reader or (self.host.reads_compacted and not self.host.durable):
             # Pulsar's readers acknowledge a batch only at the next one's first message, if any.
             self._consumer_bound = self._subscription_bound = NO_BOUND
-        self.is_queue = self.host.is_queue
+        self.is_queue, self._consumers = self.host.is_queue, consumers
+        if consumers < 2 or not self.mode.sharing:
+            self.step = NO_BOUND
+        elif self.is_queue:
+            self.step = 1
+        else:
+            now_s, sent = self._clock.monotonic_s(), self.in_flight
+            undelivered = (
+                self.host.backlog_messages - sent.messages - self.waiting.messages[Wait.TIME]
+            )
+            self.step = self._pace.step(now_s, sent.acknowledged, undelivered, consumers)
         self.budget = budget
         self.reading = False
 
@@ -447,21 +464,20 @@ class Sender:
 
         `first` is the consumer that the picker has just returned. Each consumer gets one delivery.
         """
-        limit = self.throttle.affordable(entry, limit)
-        capacity = min(limit, self.last_capacity)
-        if first.whole_entries:
-            now = mask
-        elif not self.is_queue or min(mask.bit_count(), capacity) == 1:
-            now = lowest_bits(mask, capacity)
-        else:
-            for consumer, part in divide(self.picker, self.capacity, mask, limit, 1).items():
-                if not consumer.closed:  # sending to another one may have ended its connection
-                    self.send(consumer, entry, part, redelivered, reason, keys)
-                    mask ^= part
-            return mask
-        self.send(first, entry, now, redelivered, reason, keys)
-        self.picker.served(first)
-        return mask ^ now
+        limit = NO_BOUND if first.whole_entries else self.throttle.affordable(entry, limit)
+        if min(mask.bit_count(), limit) <= self.step:
+            now = mask if first.whole_entries else lowest_bits(mask, min(limit, self.last_capacity))
+            self.send(first, entry, now, redelivered, reason, keys)
+            self.picker.served(first)
+            return mask ^ now
+        shares = divide(
+            self.picker, self.capacity, mask, limit, self.step, interleaved=self.is_queue
+        )
+        for consumer, part in shares.items():
+            if not consumer.closed:  # sending to another one may have ended its connection
+                self.send(consumer, entry, part, redelivered, reason, keys)
+                mask ^= part
+        return mask
 
     def send(
         self,
@@ -528,7 +544,7 @@ class Sender:
             or bool(entry.removed)
             or consumer.exact
             or bool(self.throttle.queues)
-            or (self.mode.sharing and cutting_pays(entry, mask))
+            or (self.mode.sharing and cutting_pays(entry, mask, self._consumers))
         )
 
 

@@ -3,11 +3,43 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.masks import by_rank
 from broker.topic.dispatch.picker import ConsumerPicker
 from broker.topic.state.cursor import full_mask
+from magnetar.entry import MAX_MESSAGES_A_BATCH
+
+PACE_WINDOW_S: Final = 0.25
+FAST_MESSAGES: Final = 100
+"""Consumers that acknowledge this many messages each per window get whole entries."""
+BACKLOG_STEPS: Final = 8
+"""A consumer gets its equal share of a backlog in at least this many steps."""
+
+
+class Pace:
+    """Chooses how many messages a consumer gets before it is the next one's turn.
+
+    Dividing an entry costs a delivery per consumer. That gains nothing if one consumer finishes the
+    entry in a moment, or if the backlog has enough entries for all.
+    """
+
+    __slots__ = ("_acknowledged", "_previous", "_since_s")
+
+    def __init__(self) -> None:
+        self._since_s = 0.0
+        self._acknowledged = self._previous = 0
+
+    def step(self, now_s: float, acknowledged: int, undelivered: int, consumers: int) -> int:
+        """Return the step, at least 1. `acknowledged` is the subscription's running total."""
+        recent = acknowledged - self._acknowledged
+        if (elapsed_s := now_s - self._since_s) >= PACE_WINDOW_S:
+            self._previous = recent = recent if elapsed_s < 2 * PACE_WINDOW_S else 0
+            self._since_s, self._acknowledged = now_s, acknowledged
+        if (each := max(recent, self._previous) // consumers) >= FAST_MESSAGES:
+            return MAX_MESSAGES_A_BATCH
+        return max(each, undelivered // (BACKLOG_STEPS * consumers), 1)
 
 
 def divide(
@@ -16,11 +48,13 @@ def divide(
     mask: int,
     limit: int,
     step: int,
+    *,
+    interleaved: bool,
 ) -> dict[ConsumerSession, int]:
     """Divide the first `limit` messages of `mask` in round-robin order, `step` at a time.
 
-    Return each consumer's messages as a mask. A consumer that has its share moves to the back of
-    the picker. One that takes whole entries gets all remaining messages, even beyond `limit`.
+    Return each consumer's messages as a mask. A consumer that is served moves to the back of the
+    picker. Unless they are `interleaved`, each consumer gets as many messages, but adjacent ones.
     """
     capacities: dict[ConsumerSession, int] = {}
     ranks: dict[ConsumerSession, int] = {}
@@ -35,8 +69,7 @@ def divide(
         ranks[consumer] = ranks.get(consumer, 0) | bits
         capacities[consumer] -= bits.bit_count()
 
-    total, given = mask.bit_count(), 0
-    end = min(total, limit)
+    given, end = 0, min(mask.bit_count(), limit)
     while given < end and (consumer := picker.first(has_capacity)) is not None:
         if consumer in this_round:
             # Whole rounds leave the order as it is, so they are given at once.
@@ -50,10 +83,13 @@ def divide(
             this_round.clear()
             continue
         count = min(step, end - given, capacities[consumer])
-        if consumer.whole_entries:
-            count = total - given
         give(consumer, full_mask(count) << given)
         given += count
         this_round[consumer] = None
         picker.served(consumer)
+    if not interleaved:
+        given = 0
+        for consumer, bits in ranks.items():
+            ranks[consumer] = full_mask(bits.bit_count()) << given
+            given += bits.bit_count()
     return dict(zip(ranks, by_rank(mask, ranks.values()), strict=True))

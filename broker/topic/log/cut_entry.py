@@ -45,26 +45,29 @@ WHOLE_BYTES = 4_096
 """An entry is sent whole unless removing unwanted messages saves more than this many bytes."""
 
 
-def cutting_cost_bytes(entry: StoredEntry, messages: int) -> int:
+def cutting_cost_bytes(entry: StoredEntry, messages: int, parts: int = 1) -> int:
     """Return the CPU cost of extracting the given number of messages from an entry.
 
-    The unit is bytes: the extraction costs as much as sending the returned number of bytes.
+    The unit is bytes: the extraction costs as much as sending the returned number of bytes. An entry
+    that is cut into several `parts` is decoded only once.
     """
     header = parse_header(parse_prefix(entry.body)[1])
     if header.flags & Flag.FOREIGN:  # all its messages are converted first
-        return header.uncompressed_bytes + (messages + header.count) * CUT_MESSAGE_COST_BYTES
-    decompressed = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
-    return decompressed + messages * CUT_MESSAGE_COST_BYTES
+        decoded = header.uncompressed_bytes + header.count * CUT_MESSAGE_COST_BYTES
+    else:
+        decoded = 0 if header.codec is Codec.NONE else header.uncompressed_bytes
+    return decoded // parts + messages * CUT_MESSAGE_COST_BYTES
 
 
-def cutting_pays(entry: StoredEntry, mask: int) -> bool:
+def cutting_pays(entry: StoredEntry, mask: int, consumers: int = 1) -> bool:
     """Return whether extracting some messages is cheaper than sending the whole entry.
 
-    `mask` is a bitmask of the messages to extract.
+    `mask` selects the messages to extract, for one of the `consumers` that share the entry.
     """
     size, messages = len(entry.body), mask.bit_count()
     saved = size - size * messages // entry.count
-    return saved > WHOLE_BYTES and saved > cutting_cost_bytes(entry, messages)
+    parts = max(min(consumers, entry.count // messages), 1)
+    return saved > WHOLE_BYTES and saved > cutting_cost_bytes(entry, messages, parts)
 
 
 def bitmap(bits: int, count: int) -> bytes:

@@ -529,3 +529,17 @@ async def test_a_compacted_batch_keeps_its_type_of_timestamp(raw, sdk, join, loa
 
     assert min(acquired_in(result)) == 1
     assert MemoryRecords(bytes(result.records)).next_batch().timestamp_type == LOG_APPEND_TIME
+
+
+async def test_a_burst_in_one_batch_is_shared_among_waiting_members(raw, join, loaded):
+    members = [await join(f"m{number}") for number in range(4)]
+    assert all([await has_nothing(one) for one in members])
+    fetches = asyncio.gather(*(take(one, 1) for one in members))
+    [subscription] = loaded().state.subscriptions.values()
+    await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+
+    await raw.produce("t", batch(*[b"job"] * 40))
+
+    assert sorted([*one] for one in await fetches) == [
+        [*range(first, first + 10)] for first in range(0, 40, 10)
+    ]

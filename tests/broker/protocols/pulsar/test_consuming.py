@@ -292,3 +292,21 @@ def test_what_a_pulsar_consumer_left_of_a_batch_goes_to_the_sdk(client, sdk, top
     consumer.close()
 
     assert sdk.subscribe(topic, "s").receive(WAIT_MS).data == b"2"
+
+
+@pytest.mark.parametrize("family", ["pulsar", "sdk"])
+def test_a_burst_in_one_batch_is_shared_among_idle_consumers(client, sdk, topic, family):
+    consumers = [client.subscribe(topic, "s", ConsumerType.Shared) for _ in range(4)]
+    stats = sdk.admin.subscriptions.stats
+    until(lambda: all(one.permits for one in stats(topic, "s").consumers))
+
+    if family == "pulsar":
+        send_batch(client.create_producer(topic, **BATCHED), numbers(0, 40))
+    else:
+        with sdk.create_producer(topic) as producer:
+            producer.send_many(numbers(0, 40))
+
+    shares = spread(consumers, 40)
+    assert [len(one) for one in shares] == [10] * 4
+    assert sorted((body for one in shares for body in data(one)), key=int) == numbers(0, 40)
+    until_no_backlog(sdk, topic)

@@ -12,8 +12,8 @@ import pytest
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import ConsumerType, DeadLetterPolicy
 from metadata.brokers import ROCKETMQ
-from tests.broker.protocols.rocketmq.conftest import QUICK, kill, limits, until
-from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies, connected
+from tests.broker.protocols.rocketmq.conftest import QUICK, TOPIC, kill, limits, until
+from tests.broker.protocols.rocketmq.raw import HOUR_MS, Raw, Refused, bodies, connected
 
 PUSH = {"auto_renew": True}
 
@@ -219,3 +219,16 @@ async def test_message_groups_stay_in_order_through_failures_moves_and_growth(
             else:
                 await raw.ack(one)
                 done[key].append(one.body)
+
+
+@pytest.mark.parametrize("has_groups", [False, True])
+async def test_a_burst_in_one_batch_is_shared_among_waiting_calls(nodes, raw, has_groups):
+    await raw.receive("t")
+    subscription = nodes[0].broker.registry.get(TOPIC).state.subscriptions["g"]
+    calls = asyncio.gather(*(Raw(raw.channel).receive("t", wait_ms=20_000) for _ in range(4)))
+    groups = [{"message_group": f"k{number}"} if has_groups else {} for number in range(40)]
+    await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+
+    await raw.send_all([raw.message("t", b"job", **group) for group in groups])
+
+    assert [len(one) for one in await calls] == [10] * 4

@@ -315,3 +315,16 @@ async def test_requests_are_bounded_and_a_stop_ends_long_polls():
 
         await refused(poll, "UNAVAILABLE", "stopping")
         await refused(two.far.publish(b""), "UNAVAILABLE", "stopping")
+
+
+async def test_a_burst_in_one_batch_is_shared_among_waiting_requests():
+    async with pair() as two:
+        await two.create()
+        calls = asyncio.gather(*(two.far.receive() for _ in range(4)))
+        await until(lambda: waiting_pulls(two.near) == 4)
+        [subscription] = two.near.node.broker.registry.all()[0].subscriptions()
+        await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+
+        await two.near.publish(*[b"job"] * 40)
+
+        assert [len(one) for one in await calls] == [10] * 4

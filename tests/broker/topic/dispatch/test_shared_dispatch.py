@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from broker.api.requests import InitialPosition, SubscriptionKind
+from broker.topic.dispatch.shares import PACE_WINDOW_S, Pace
+from magnetar.entry import MAX_MESSAGES_A_BATCH
 from tests.broker.world import Publisher, Subscriber, payloads_of, positions_of, settle, world
 
 EARLIEST = InitialPosition.EARLIEST
@@ -95,15 +99,16 @@ async def test_every_message_reaches_exactly_one_of_twenty_over_joins_and_leaves
             else:
                 got = positions_of(member.deliveries)
                 done.update(member.payloads)
+                member.deliveries.clear()  # first, because more may arrive meanwhile
                 assert await member.acknowledge(*got) is None
-                member.deliveries.clear()
                 member.session.add_permits(chance.randrange(12))
         for _ in range(2_000):
             await settle(20)
             for member in members:
                 done.update(member.payloads)
-                await member.acknowledge(*positions_of(member.deliveries))
+                got = positions_of(member.deliveries)
                 member.deliveries.clear()
+                await member.acknowledge(*got)
                 member.session.add_permits(5)
             if len(done) == 420:
                 break
@@ -132,3 +137,69 @@ async def test_idle_consumers_get_their_turn_as_soon_as_they_ask() -> None:
         await settle()
 
         assert [len(one.payloads) for one in (*busy, idle)] == [5, 5, 5, 2]
+
+
+def numbered(count: int) -> list[bytes]:
+    return [b"%d" % number for number in range(count)]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"whole_entries": True}, {"kind": SubscriptionKind.KEY_SHARED}],
+    ids=["permits", "whole entries", "without keys"],
+)
+async def test_a_burst_in_one_batch_is_shared_among_idle_consumers(options) -> None:
+    async with world() as made:
+        node = await made.broker()
+        consumers = [await Subscriber.open(node, shared=True, **options) for _ in range(4)]
+
+        await (await Publisher.open(node)).publish(*numbered(42))
+        await settle()
+
+        assert [len(one.payloads) for one in consumers] == [11, 11, 10, 10]
+        assert [payload for one in consumers for payload in one.payloads] == numbered(42)
+        assert [len(one.deliveries) for one in consumers] == [1] * 4
+
+
+async def test_the_batch_of_a_consumer_that_leaves_is_shared() -> None:
+    async with world() as made:
+        node = await made.broker()
+        leaving = await Subscriber.open(node, shared=True)
+        await (await Publisher.open(node)).publish(*numbered(40))
+        await leaving.receive(40)
+        consumers = [await Subscriber.open(node, shared=True) for _ in range(4)]
+
+        leaving.session.close()
+        await settle()
+
+        assert [len(one.payloads) for one in consumers] == [10] * 4
+
+
+async def test_fast_consumers_get_whole_batches(monkeypatch) -> None:
+    monkeypatch.setattr("broker.topic.dispatch.shares.PACE_WINDOW_S", 3_600)
+    async with world() as made:
+        node = await made.broker()
+        consumers = [await Subscriber.open(node, shared=True) for _ in range(4)]
+        publisher = await Publisher.open(node)
+        await publisher.publish(*numbered(400))
+        await settle()
+        for one in consumers:
+            await one.acknowledge(*positions_of(one.deliveries))
+            one.deliveries.clear()
+
+        for _ in range(8):
+            await publisher.publish(*numbered(100))
+        await settle()
+
+        assert [(len(one.deliveries), len(one.payloads)) for one in consumers] == [(2, 200)] * 4
+
+
+def test_the_step_follows_the_recent_acknowledgements_and_the_backlog() -> None:
+    pace, window_s = Pace(), PACE_WINDOW_S
+
+    assert pace.step(10.0, 0, 40, 4) == 1
+    assert pace.step(10.0, 0, 32_000, 4) == 1_000
+    assert pace.step(10.0 + window_s, 200, 0, 4) == 50
+    assert pace.step(10.0 + 1.5 * window_s, 240, 0, 4) == 50
+    assert pace.step(10.0 + 1.6 * window_s, 8_000, 0, 4) == MAX_MESSAGES_A_BATCH
+    assert pace.step(10.0 + 4 * window_s, 8_000, 40, 4) == 1

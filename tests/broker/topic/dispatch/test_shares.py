@@ -13,7 +13,7 @@ class Consumer:
     number: int
     permits: int
     priority_level: int
-    closed = parked = whole_entries = False
+    closed = parked = False
 
 
 def picker_of(consumers: list[tuple[int, int]]) -> RoundRobinPicker:
@@ -49,7 +49,7 @@ def test_shares_and_the_order_afterwards_match_the_model() -> None:
         asked = mask << chance.randrange(3), chance.choice([5, 60, 999]), chance.choice([1, 1, 4])
         picker, model = picker_of(consumers), picker_of(consumers)
 
-        shares = divide(picker, lambda one: one.permits, *asked)
+        shares = divide(picker, lambda one: one.permits, *asked, interleaved=True)
 
         assert {one.number: part for one, part in shares.items()} == step_by_step(model, *asked)
         assert order_of(picker) == order_of(model)
