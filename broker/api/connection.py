@@ -92,6 +92,7 @@ class Connection:
         "id",
         "is_encrypted",
         "login",
+        "namespace",
         "protocol",
         "sessions",
         "since_ms",
@@ -122,6 +123,8 @@ class Connection:
         self.login: Login | None = None
         self.tenant = ""
         """The only tenant that the connection can use, or "" if it can use several."""
+        self.namespace = ""
+        """The only namespace that it can use, as tenant/namespace, or "" if it can use several."""
         self.account = ""
         """The tenant or role in whose share of the port's connections this one counts."""
         self.uses: dict[str, TenantUse] = {}

@@ -82,6 +82,7 @@ class ConnectionCredentials:
         register, tenant = self._broker.connections, ""
         if namespace is not None:
             self.connection.tenant = namespace.tenant
+            self.connection.namespace = f"{namespace.tenant}/{namespace.namespace}"
             tenant = await register.permitted_tenant(self.principal, namespace)
         register.admit(self.connection, self.principal, tenant)
 

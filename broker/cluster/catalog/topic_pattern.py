@@ -44,6 +44,10 @@ class TopicPattern:
     def matches(self, full_name: str) -> bool:
         return self._compiled.fullmatch(full_name) is not None
 
+    def occurs_in(self, text: str) -> bool:
+        """Return whether the pattern matches any part of a text."""
+        return self._compiled.search(text) is not None
+
 
 def _reason(error: re2.error) -> str:
     reason = error.args[0] if error.args else ""

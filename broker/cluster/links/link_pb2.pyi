@@ -238,12 +238,23 @@ class Attach(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
+    CHANNEL_FIELD_NUMBER: _builtins.int
+    PREFETCH_FIELD_NUMBER: _builtins.int
+    NO_ACK_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     name: _builtins.str
     exclusive: _builtins.bool
     priority: _builtins.int
     host: _builtins.str
     protocol: _builtins.str
+    connection: _builtins.str
+    """These are only shown to operators.
+    Its id in the register of connections.
+    """
+    channel: _builtins.int
+    prefetch: _builtins.int
+    no_ack: _builtins.bool
     def __init__(
         self,
         *,
@@ -253,10 +264,14 @@ class Attach(_message.Message):
         priority: _builtins.int = ...,
         host: _builtins.str = ...,
         protocol: _builtins.str = ...,
+        connection: _builtins.str = ...,
+        channel: _builtins.int = ...,
+        prefetch: _builtins.int = ...,
+        no_ack: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "name", b"name", "priority", b"priority", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "connection", b"connection", "consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "protocol", b"protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from broker.cluster.links.link_pb2 import Conditions
+from broker.cluster.links.link_pb2 import Attach, Conditions
 from broker.cluster.links.session import LinkSession
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.dead_letters import ExchangeDeadLetters
@@ -43,7 +43,7 @@ class LinkedConsumer:
     """A consumer at any broker. If it is cancelled, it keeps the messages that it has received."""
 
     session: ConsumerSession
-    is_exclusive: bool = False
+    attach: Attach
     limit: int = 0
 
 
@@ -202,6 +202,11 @@ class OwnedQueue:
         """The number of consumers of any protocol, without cancelled ones and those for `get`."""
         return len(self._consumers) + len(self.subscription.consumers) - self.linked_sessions
 
+    @property
+    def attached(self) -> list[Attach]:
+        """The requests of the links' consumers. With a single active consumer, that is first."""
+        return [one.attach for one in self._consumers]
+
     async def before_delivery(self, *, is_consumer: bool) -> None:
         """Durably note that the queue has delivered messages, and whether it has had a consumer.
 
@@ -221,9 +226,9 @@ class OwnedQueue:
         if self._is_deleting:
             raise TopicNotFound(f"queue {quoted(self.queue.name)} is being deleted")
         name, first = quoted(self.queue.name), next(iter(self._consumers), None)
-        if first and first.is_exclusive:
+        if first and first.attach.exclusive:
             raise ConsumerBusy(f"queue {name} has an exclusive consumer; cancel that one first")
-        if consumer.is_exclusive and self.consumers:
+        if consumer.attach.exclusive and self.consumers:
             raise ConsumerBusy(
                 f"cannot consume exclusively: queue {name} has other consumers; cancel them first,"
                 " or consume without the exclusive flag"

@@ -205,7 +205,7 @@ class QueueSession:
         )
         session.protocol = attach.protocol
         queue.linked_sessions += 1
-        self._consumers[number] = LinkedConsumer(session, attach.exclusive)
+        self._consumers[number] = LinkedConsumer(session, attach)
         return self._consumers[number]
 
     async def _attach(self, attach: pb.Attach) -> None:

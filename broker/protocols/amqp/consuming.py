@@ -182,6 +182,10 @@ class Consuming:
             priority=priority,
             host=client.address.host,
             protocol=AMQP,
+            connection=client.connection.id,
+            channel=self.number,
+            prefetch=self._prefetch,
+            no_ack=no_ack,
         )
         try:
             async with client.requests.in_time():

@@ -6,6 +6,7 @@ Modules, in reading order:
 - `credentials`: authenticates requests, and checks access to the status and metrics pages
 - `rest`: the REST API for administration
 - `registry`: Confluent's schema registry API
+- `rabbitmq`: RabbitMQ's management API
 - `console`: the web console
 - `statuses`: the status code of each error
 - `metrics`: the broker-wide metrics

@@ -32,16 +32,19 @@ MESSAGING: Final = "/messaging/"
 REST: Final = ("/admin/", "/lookup/", MESSAGING)
 CONSOLE: Final = "/console"
 REGISTRY: Final = "/registry/"
-"""The REST API, the console and the schema registry authorize their own requests."""
+RABBITMQ: Final = "/api/"
+"""The handlers below these paths authorize their own requests."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-async def principal_of(access: AccessControl, request: web.Request, session: str = "") -> Principal:
+async def principal_of(
+    access: AccessControl, request: web.Request, session: str = "", tenant: str = ""
+) -> Principal:
     """Authenticate an HTTP request, and return the caller's principal.
 
     `session` is the header with which a user has signed in to the console. It replaces the
-    request's own header.
+    request's own header. A plain user name is also sought among the users of `tenant`.
 
     Raises ConnectionFailed if an authentication provider is unavailable.
     """
@@ -50,6 +53,7 @@ async def principal_of(access: AccessControl, request: web.Request, session: str
         request.remote or "",
         session or request.headers.get("Authorization", ""),
         (tls and tls.getpeercert(binary_form=True)) or b"",
+        tenant,
     )
 
 
@@ -65,7 +69,7 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
     async def authorize(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource, access = request.match_info.route.resource, control()
         page = "" if resource is None else resource.canonical
-        if not page or page.startswith((*REST, CONSOLE, REGISTRY)) or access is None:
+        if not page or page.startswith((*REST, CONSOLE, REGISTRY, RABBITMQ)) or access is None:
             return await handler(request)
         operation = OPERATIONS.get(page, page)
         if RULES.get(operation) is Need.NOTHING:  # must not depend on a provider

@@ -8,6 +8,7 @@
 - ``/v1/broker``: the broker's state as JSON
 - ``/console``: see `broker.protocols.http.console`
 - ``/registry``: see `broker.protocols.http.registry`
+- ``/api``: see `broker.protocols.http.rabbitmq`
 - ``/admin/v2``, ``/lookup/v2``, ``/messaging/v1``, ``/openapi.json``, ``/docs``: see
   `broker.protocols.http.rest`
 """
@@ -22,7 +23,7 @@ from prometheus_client.registry import Collector
 
 from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.protocols.http.console.mount import ConsoleMount
-from broker.protocols.http.credentials import REGISTRY, add_challenges, authorize_pages
+from broker.protocols.http.credentials import RABBITMQ, REGISTRY, add_challenges, authorize_pages
 from broker.protocols.http.metrics import BrokerMetrics
 from broker.protocols.http.rest.api import RestApi
 from broker.service.administration.limits import REQUEST_BYTES
@@ -69,6 +70,7 @@ class BrokerHttp:
                 web.get("/status.html", self._readiness),  # where Pulsar's probes ask
                 web.get("/v1/broker", self._state),
                 web.route("*", REGISTRY + r"{rest:[\s\S]*}", self._registry),
+                web.route("*", RABBITMQ + r"{rest:[\s\S]*}", self._rabbitmq),
             ]
         )
         application.middlewares.append(
@@ -119,6 +121,11 @@ class BrokerHttp:
         from broker.protocols.http.registry.serving import respond  # not needed for the start
 
         return await respond(request, self._context)
+
+    async def _rabbitmq(self, request: web.Request) -> web.Response:
+        from broker.protocols.http.rabbitmq.serving import respond  # not needed for the start
+
+        return await respond(request, self._context, self._health)
 
     async def _alive(self, _: web.Request) -> web.Response:
         """Report that the process is running."""

@@ -28,6 +28,7 @@ Modules, in reading order:
 - `inspection`, `local_inspection`: what each broker contributes to those four
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
+- `queue_view`: the figures of queues and their consumers, from all brokers
 - `access`: revokes tokens, and lists refused requests
 - `connections`: lists and closes the connections of clients
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore

@@ -33,6 +33,7 @@ from broker.service.administration.operation_values import PeerAdministration
 from broker.service.administration.outdated_configs import OutdatedConfigs
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.queue_view import QueueView
 from broker.service.administration.requests import Administration, AdministrationApi
 from broker.service.administration.resizing import Resizing
 from broker.service.administration.routed import RoutedAdministration
@@ -160,6 +161,7 @@ def administration_of(
         broker.shares,
         broker.transaction_router,
         ExchangeAdministration(broker.exchanges, catalog),
+        QueueView(broker.exchanges, routing),
         RoutedHalfMessages(routing),
         users,
         clock,

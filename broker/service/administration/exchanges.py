@@ -261,13 +261,13 @@ def _known(arguments: Table, names: Iterable[str]) -> bytes:
     return encode_table(arguments)
 
 
-def _plain(value: Any) -> Any:
+def json_value(value: Any) -> Any:
     """Convert the values of a table that JSON lacks to text."""
     match value:
         case dict():
-            return {name: _plain(one) for name, one in value.items()}
+            return {name: json_value(one) for name, one in value.items()}
         case list():
-            return [*map(_plain, value)]
+            return [*map(json_value, value)]
         case bytes():
             return value.decode(errors="backslashreplace")
         case float() if math.isfinite(value):
@@ -278,20 +278,20 @@ def _plain(value: Any) -> Any:
 
 
 def _exchange_info(one: Exchange) -> ExchangeInfo:
-    arguments = _plain(decode_table(one.arguments))
+    arguments = json_value(decode_table(one.arguments))
     flags = one.durable, one.auto_delete, one.internal
     return ExchangeInfo(one.name, one.type, *flags, arguments, one.matched.policy)
 
 
 def _queue_info(namespace: str, one: Queue) -> QueueInfo:
-    arguments, topic = _plain(decode_table(one.arguments)), queue_topic(namespace, one).full
+    arguments, topic = json_value(decode_table(one.arguments)), queue_topic(namespace, one).full
     declared = one.name, one.durable, one.auto_delete, arguments, bool(one.holder)
     policy, operator_policy, definition = one.matched
     return QueueInfo(*declared, topic, policy, operator_policy, {**definition})
 
 
 def _binding_info(one: Binding) -> BindingInfo:
-    arguments = _plain(decode_table(one.arguments))
+    arguments = json_value(decode_table(one.arguments))
     return BindingInfo(one.source, one.destination, one.routing_key, arguments, one.to_exchange)
 
 

@@ -49,7 +49,8 @@ class Inspection(Protocol):
     async def usage(self, prefix: str) -> UsageReport:
         """List the loaded topics and the broker's share of all topics, without loading any.
 
-        `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`.
+        `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`. A topic's full name selects that topic if
+        it is loaded here; release 0.3 then lists nothing.
         """
 
     async def symptoms(self, topic: str) -> Symptoms:

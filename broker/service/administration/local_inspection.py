@@ -87,11 +87,15 @@ class LocalInspection:
 
     async def usage(self, prefix: str) -> UsageReport:
         broker, now_s = self._broker, self._clock.monotonic_s()
+        me = broker.settings.broker_id
+        if "://" in prefix:
+            found = _visible(filter(None, [broker.registry.get(prefix)]), "", broker.access)
+            return UsageReport([usage_of_loaded(one, me, now_s) async for one in found], True)
         await broker.inventory.settle()
         listed = _visible(broker.inventory.topics(), prefix, broker.access)
         loaded = _visible(broker.registry.all(), prefix, broker.access)
         rows = [usage_of_listed(one) async for one in listed]
-        rows += [usage_of_loaded(one, now_s) async for one in loaded if not one.closing]
+        rows += [usage_of_loaded(one, me, now_s) async for one in loaded if not one.closing]
         return UsageReport(rows, broker.inventory.complete)
 
     async def symptoms(self, topic: str) -> Symptoms:

@@ -29,6 +29,7 @@ from broker.service.administration.half_messages import RoutedHalfMessages
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.queue_view import QueueView
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routed_trace import RoutedTrace
 from broker.service.administration.search.topic_search import TopicSearch
@@ -88,6 +89,7 @@ class AdministrationApi:
     shares: ShareRequests
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
+    queue_view: QueueView
     half_messages: RoutedHalfMessages
     users: UserAdministration
     clock: Clock

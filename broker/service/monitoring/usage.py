@@ -3,12 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from broker.api.internal_topics import QUEUE_SUBSCRIPTION
+from broker.features.queues.feature import Queues
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.topic.topic import Topic
-from magnetar.admin.topic_values import ReplicationStats
+from magnetar.admin.topic_values import ReplicationStats, Traffic
 from magnetar.dead_letter import REDRIVE
+from metadata.unloaded_state import UnloadedState
+
+
+@dataclass(frozen=True, slots=True)
+class QueueConsumer:
+    """An AMQP consumer of a queue. `connection` is empty if its broker runs release 0.3."""
+
+    name: str
+    connection: str
+    channel: int
+    prefetch: int
+    no_ack: bool
+    exclusive: bool
+    priority: int
+    active: bool
+
+
+@dataclass(frozen=True, slots=True)
+class QueueUsage:
+    """The figures of a queue. `consumers` also counts those of other protocols than AMQP."""
+
+    ready: int = 0
+    unacknowledged: int = 0
+    consumers: int = 0
+    incoming: Traffic = field(default_factory=Traffic)
+    outgoing: Traffic = field(default_factory=Traffic)
+    attached: tuple[QueueConsumer, ...] = ()
+    owner: str = ""
+    """The id of the broker that has loaded it, if any."""
 
 
 class TopicUsage(NamedTuple):
@@ -28,9 +60,13 @@ class TopicUsage(NamedTuple):
     incoming_per_second: float = 0.0
     outgoing_per_second: float = 0.0
     replication: tuple[ReplicationStats, ...] = ()
+    queue: QueueUsage | None = None
+    """The figures of a loaded queue. An unloaded topic has them if it may be a queue, and the
+    other fields do not tell its length.
+    """
 
 
-def usage_of_loaded(topic: Topic, now_s: float) -> TopicUsage:
+def usage_of_loaded(topic: Topic, owner: str, now_s: float) -> TopicUsage:
     subscriptions = topic.state.subscriptions
     redrive = subscriptions.get(REDRIVE)
     return TopicUsage(
@@ -47,7 +83,44 @@ def usage_of_loaded(topic: Topic, now_s: float) -> TopicUsage:
             one.dispatcher.traffic.read(now_s).messages_per_second for one in topic.subscriptions()
         ),
         replication=topic.replication.peers() if topic.policies.replication_clusters else (),
+        queue=_loaded_queue(topic, owner, now_s),
     )
+
+
+def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:
+    if (feature := topic.features.get(Queues)) is None or (queue := feature.own) is None:
+        return None
+    dispatcher = queue.subscription.dispatcher
+    return QueueUsage(
+        queue.length.messages,
+        dispatcher.in_flight.messages,
+        queue.consumers,
+        topic.publishing.traffic.read(now_s),
+        dispatcher.traffic.read(now_s),
+        tuple(
+            QueueConsumer(
+                one.name,
+                one.connection,
+                one.channel,
+                one.prefetch,
+                one.no_ack,
+                one.exclusive,
+                one.priority,
+                active=not (number and queue.rules.single_active_consumer),
+            )
+            for number, one in enumerate(queue.attached)
+        ),
+        owner,
+    )
+
+
+def _unloaded_queue(state: UnloadedState) -> QueueUsage | None:
+    if state.subscriptions < 2 or not state.backlog_messages:
+        return None
+    listed = {one.subscription: one.messages for one in state.backlogs}
+    if QUEUE_SUBSCRIPTION in listed:
+        return QueueUsage(listed[QUEUE_SUBSCRIPTION])
+    return QueueUsage() if sum(listed.values()) == state.backlog_messages else None
 
 
 def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
@@ -59,6 +132,7 @@ def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
         backlog_messages=state.backlog_messages,
         dead_letters=sum(one.messages for one in state.backlogs if one.subscription == REDRIVE),
         subscriptions=state.subscriptions,
+        queue=_unloaded_queue(state),
     )
 
 

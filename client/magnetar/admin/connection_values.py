@@ -31,6 +31,7 @@ class ConnectionInfo:
         bytes_in: Their size, which includes the headers of batches.
         messages_out: The messages that were delivered to it.
         bytes_out: Their size, which includes the headers of batches.
+        namespace: The namespace of a Kafka, AMQP or MQTT connection, as tenant/namespace.
     """
 
     id: str
@@ -50,6 +51,7 @@ class ConnectionInfo:
     bytes_in: int
     messages_out: int
     bytes_out: int
+    namespace: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1716,6 +1716,7 @@ class ConnectionInfo(_message.Message):
     BYTES_IN_FIELD_NUMBER: _builtins.int
     MESSAGES_OUT_FIELD_NUMBER: _builtins.int
     BYTES_OUT_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     broker_id: _builtins.str
     protocol: _builtins.str
@@ -1730,6 +1731,7 @@ class ConnectionInfo(_message.Message):
     bytes_in: _builtins.int
     messages_out: _builtins.int
     bytes_out: _builtins.int
+    namespace: _builtins.str
     @_builtins.property
     def tenants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1756,10 +1758,11 @@ class ConnectionInfo(_message.Message):
         bytes_in: _builtins.int = ...,
         messages_out: _builtins.int = ...,
         bytes_out: _builtins.int = ...,
+        namespace: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_out", b"messages_out", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_out", b"messages_out", "namespace", b"namespace", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5094,7 +5097,7 @@ class ListTopicUsageRequest(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
-    """TENANT/ or TENANT/NAMESPACE/. Empty means all topics."""
+    """TENANT/, TENANT/NAMESPACE/ or a topic's full name. Empty means all topics."""
     forwarded: _builtins.bool
     def __init__(
         self,
@@ -5127,6 +5130,7 @@ class TopicUsage(_message.Message):
     INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
     OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     partitions: _builtins.int
     loaded: _builtins.bool
@@ -5141,6 +5145,8 @@ class TopicUsage(_message.Message):
     outgoing_per_second: _builtins.float
     @_builtins.property
     def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
+    @_builtins.property
+    def queue(self) -> Global___QueueUsage: ...
     def __init__(
         self,
         *,
@@ -5157,14 +5163,95 @@ class TopicUsage(_message.Message):
         incoming_per_second: _builtins.float = ...,
         outgoing_per_second: _builtins.float = ...,
         replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
+        queue: Global___QueueUsage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TopicUsage: _TypeAlias = TopicUsage  # noqa: Y015
+
+@_typing.final
+class QueueUsage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    READY_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    INCOMING_FIELD_NUMBER: _builtins.int
+    OUTGOING_FIELD_NUMBER: _builtins.int
+    ATTACHED_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    ready: _builtins.int
+    unacknowledged: _builtins.int
+    consumers: _builtins.int
+    owner: _builtins.str
+    @_builtins.property
+    def incoming(self) -> Global___Traffic: ...
+    @_builtins.property
+    def outgoing(self) -> Global___Traffic: ...
+    @_builtins.property
+    def attached(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueConsumer]: ...
+    def __init__(
+        self,
+        *,
+        ready: _builtins.int = ...,
+        unacknowledged: _builtins.int = ...,
+        consumers: _builtins.int = ...,
+        incoming: Global___Traffic | None = ...,
+        outgoing: Global___Traffic | None = ...,
+        attached: _abc.Iterable[Global___QueueConsumer] | None = ...,
+        owner: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["incoming", b"incoming", "outgoing", b"outgoing"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "consumers", b"consumers", "incoming", b"incoming", "outgoing", b"outgoing", "owner", b"owner", "ready", b"ready", "unacknowledged", b"unacknowledged"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueUsage: _TypeAlias = QueueUsage  # noqa: Y015
+
+@_typing.final
+class QueueConsumer(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
+    CHANNEL_FIELD_NUMBER: _builtins.int
+    PREFETCH_FIELD_NUMBER: _builtins.int
+    NO_ACK_FIELD_NUMBER: _builtins.int
+    EXCLUSIVE_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
+    ACTIVE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    connection: _builtins.str
+    channel: _builtins.int
+    prefetch: _builtins.int
+    no_ack: _builtins.bool
+    exclusive: _builtins.bool
+    priority: _builtins.int
+    active: _builtins.bool
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        connection: _builtins.str = ...,
+        channel: _builtins.int = ...,
+        prefetch: _builtins.int = ...,
+        no_ack: _builtins.bool = ...,
+        exclusive: _builtins.bool = ...,
+        priority: _builtins.int = ...,
+        active: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "channel", b"channel", "connection", b"connection", "exclusive", b"exclusive", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueConsumer: _TypeAlias = QueueConsumer  # noqa: Y015
 
 @_typing.final
 class ListTopicUsageReply(_message.Message):

@@ -14,7 +14,7 @@ from broker.service.administration.search.values import (
     SearchQuery,
 )
 from broker.service.monitoring.history import BrokerSample
-from broker.service.monitoring.usage import TopicUsage
+from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.admin.codec import fill, id_message, id_of, read, scheduled_id_of
 from magnetar.admin.inspection_values import MessageTrace, SearchPage
 from magnetar.admin.topic_values import ReplicationStats, StoredMessage
@@ -27,7 +27,7 @@ from magnetar.wire import admin_pb2 as pb
 ROWS_PER_TURN: Final = 500
 """The number of rows to convert before yielding to the event loop."""
 MESSAGES_PER_TURN: Final = 50
-_USAGE_NUMBERS: Final = TopicUsage._fields[:-1]
+_USAGE_NUMBERS: Final = TopicUsage._fields[:-2]
 _usage_numbers = attrgetter(*_USAGE_NUMBERS)
 
 
@@ -85,6 +85,9 @@ class InspectionCalls:
             added = reply.topics.add(**dict(zip(_USAGE_NUMBERS, row, strict=False)))
             for link in row.replication:
                 fill(added.replication.add(), link)
+            if row.queue is not None:
+                added.queue.SetInParent()
+                fill(added.queue, row.queue)
             if number % ROWS_PER_TURN == 0:
                 await yield_to_loop()
 
@@ -144,7 +147,8 @@ class RemoteInspection:
         rows = []
         for number, one in enumerate(reply.topics, 1):
             links = tuple(read(ReplicationStats, link) for link in one.replication)
-            rows.append(TopicUsage._make((*_usage_numbers(one), links)))
+            queue = read(QueueUsage, one.queue) if one.HasField("queue") else None
+            rows.append(TopicUsage._make((*_usage_numbers(one), links, queue)))
             if number % ROWS_PER_TURN == 0:
                 await yield_to_loop()
         return UsageReport(rows, reply.complete)

@@ -1,0 +1,9 @@
+"""RabbitMQ's management API, at /api. A virtual host is a namespace.
+
+- `serving`: matches a request to its route, authorizes it, and converts errors to responses.
+- `routes`: the table of all routes, and the calls that are refused.
+- `route`: a route, and the authorized call that its handler gets.
+- `listing`: filters, sorts and pages lists, and selects their columns.
+- `virtual_hosts`, `queues`, `exchanges`, `bindings`, `messages`, `connections`, `users`,
+  `cluster`, `health`: the handlers.
+"""

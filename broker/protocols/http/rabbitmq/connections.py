@@ -1,0 +1,133 @@
+"""Routes for AMQP connections. A connection's name is its id in the register."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.protocols.http.rabbitmq.listing import listed
+from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, virtual_host_of
+from broker.service.administration.connections import ConnectionFilter
+from magnetar.abridge import quoted
+from magnetar.admin.connection_values import ConnectionInfo
+from magnetar.admin.connections import MAX_LIMIT
+from magnetar.errors import ConnectionFailed, ResourceNotFound
+from metadata.brokers import AMQP
+from tenants.roles import split_role
+
+LIST: Final = "connections.list"
+
+
+async def _administered(call: Call) -> list[str]:
+    """Return the tenants whose connections the caller may list. "" stands for all."""
+    if "vhost" in call.path:
+        tenants: Iterable[str] = [call.namespace.partition("/")[0]]
+    elif await call.broker.access.allows(call.principal, LIST, Resource()):
+        return [""]
+    else:
+        tenants = await call.tenants()
+    allows = call.broker.access.allows
+    return [one for one in tenants if await allows(call.principal, LIST, Resource(one))]
+
+
+async def connections_of(call: Call, *, needs_all: bool = False) -> list[ConnectionInfo]:
+    """Return the connections that the caller may list, to the path's virtual host if it has one.
+
+    If the caller `needs_all`, raise ConnectionFailed unless all brokers respond.
+    """
+    found: dict[str, ConnectionInfo] = {}
+    for tenant in await _administered(call):
+        wanted, after = ConnectionFilter(tenant, call.path.get("user", ""), AMQP), ""
+        while True:
+            page = await call.api.connections.list(wanted, MAX_LIMIT, after)
+            if needs_all and page.unanswered:
+                broker, reason = min(page.unanswered.items())
+                raise ConnectionFailed(f"broker {broker} did not list its connections: {reason}")
+            found |= {one.id: one for one in page.connections}
+            if not (after := page.next_after):
+                break
+    is_anywhere = "vhost" not in call.path
+    return [one for one in found.values() if is_anywhere or one.namespace == call.namespace]
+
+
+async def close_all(call: Call, connections: Iterable[ConnectionInfo]) -> None:
+    """Close those of the connections that are still open."""
+    for one in connections:
+        tenant = one.namespace.partition("/")[0]
+        await call.broker.access.check(call.principal, "connections.close", Resource(tenant))
+        with suppress(ResourceNotFound):
+            await call.api.connections.close(tenant, one.id)
+
+
+def peer_of(one: ConnectionInfo) -> Json:
+    """Return the fields that a connection shares with its channels."""
+    host, _, port = one.address.rpartition(":")
+    return {
+        "node": one.broker_id,
+        "user": split_role(one.user)[1],
+        "peer_host": host.strip("[]"),
+        "peer_port": int(port),
+    }
+
+
+def _described(one: ConnectionInfo) -> Json:
+    properties = {
+        "product": one.client_name,
+        "version": one.client_version,
+        "connection_name": one.client_id,
+    }
+    return {
+        "name": one.id,
+        "vhost": virtual_host_of(one.namespace),
+        **peer_of(one),
+        **({"user_provided_name": one.client_id} if one.client_id else {}),
+        "protocol": "AMQP 0-9-1",
+        "type": "network",
+        "state": "running",
+        "ssl": one.tls,
+        "connected_at": one.connected_since_ms,
+        "recv_oct": one.bytes_in,
+        "send_oct": one.bytes_out,
+        "client_properties": {name: value for name, value in properties.items() if value},
+    }
+
+
+async def _list(call: Call) -> object:
+    if "vhost" in call.path:
+        await call.namespaces()
+    return listed(call, [*map(_described, await connections_of(call))])
+
+
+async def _named(call: Call) -> ConnectionInfo:
+    name = call.path["name"]
+    for needs_all in (False, True):  # it may be at a broker that does not respond
+        for one in await connections_of(call, needs_all=needs_all):
+            if one.id == name:
+                return one
+    raise ResourceNotFound(f"no connection {quoted(name)}; it may have ended")
+
+
+async def _get(call: Call) -> Json:
+    return _described(await _named(call))
+
+
+async def _close(call: Call) -> None:
+    await close_all(call, [await _named(call)])
+
+
+async def _close_user(call: Call) -> None:
+    if not await _administered(call):
+        await call.broker.access.check(call.principal, "connections.close", Resource())
+    await close_all(call, await connections_of(call, needs_all=True))
+
+
+ROUTES: Final = (
+    Route("GET", "connections", ANY_ROLE, _list),
+    Route("GET", "vhosts/{vhost}/connections", LIST, _list),
+    Route("GET", "connections/{name}", ANY_ROLE, _get),
+    Route("DELETE", "connections/{name}", ANY_ROLE, _close),
+    Route("GET", "connections/username/{user}", ANY_ROLE, _list),
+    Route("DELETE", "connections/username/{user}", ANY_ROLE, _close_user),
+)

@@ -1,0 +1,88 @@
+"""Routes for exchanges."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.api.requests import Principal
+from broker.features.queues.routing.table import decode_table, encode_table
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Exchange
+from broker.protocols.http.rabbitmq.listing import listed, with_columns
+from broker.protocols.http.rabbitmq.route import (
+    Call,
+    Json,
+    Path,
+    Reply,
+    Route,
+    list_routes,
+    namespace_of,
+    stored,
+    virtual_host_of,
+)
+from broker.service.administration.exchanges import json_value, routing_resource
+
+EXCHANGE: Final = "exchanges/{vhost}/{exchange}"
+
+
+def exchange_name(given: str) -> str:
+    """Return the name of an exchange in a path, where the default exchange is `amq.default`."""
+    return "" if given == "amq.default" else given
+
+
+def on_exchange(path: Path, _principal: Principal) -> Resource:
+    """Return what stands for the path's exchange in grants."""
+    return routing_resource(namespace_of(path["vhost"]), exchange_name(path["exchange"]), None)
+
+
+def _described(namespace: str, one: Exchange) -> Json:
+    return {
+        "name": one.name,
+        "vhost": virtual_host_of(namespace),
+        "type": one.type,
+        "durable": one.durable,
+        "auto_delete": one.auto_delete,
+        "internal": one.internal,
+        "arguments": json_value(decode_table(one.arguments)),
+    }
+
+
+async def _list(call: Call) -> object:
+    def described(namespace: str, topology: Topology) -> list[Json]:
+        return [_described(namespace, one) for _, one in sorted(topology.exchanges.items())]
+
+    return listed(call, await call.from_topologies(described))
+
+
+async def _get(call: Call) -> Json:
+    found = (await call.topology()).exchange(exchange_name(call.path["exchange"]))
+    return with_columns(call, [_described(call.namespace, found)])[0]
+
+
+async def _put(call: Call) -> Reply:
+    wanted = Exchange(
+        exchange_name(call.path["exchange"]),
+        call.field("type", "direct"),
+        call.field("durable", False),
+        call.field("auto_delete", False),
+        call.field("internal", False),
+        encode_table(call.field("arguments", Json())),
+    )
+    is_new = wanted.name not in (await call.topology()).exchanges
+    await call.broker.exchanges.declare_exchange(call.principal, call.namespace, wanted)
+    return stored(is_new=is_new)
+
+
+async def _delete(call: Call) -> None:
+    await call.api.exchanges.delete_exchange(
+        call.namespace, exchange_name(call.path["exchange"]), if_unused=call.flag("if-unused")
+    )
+
+
+ROUTES: Final = (
+    *list_routes("exchanges", "exchanges.list", _list),
+    Route("GET", EXCHANGE, "exchanges.get", _get, on_exchange),
+    Route("PUT", EXCHANGE, "exchanges.declare", _put, on_exchange),
+    Route("DELETE", EXCHANGE, "exchanges.delete", _delete, on_exchange),
+)

@@ -1,0 +1,153 @@
+"""Routes that publish a message and get messages, with AMQP's properties as JSON."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from typing import Final
+
+from broker.access.rules import CONSUME
+from broker.cluster.links.link_pb2 import Outcome
+from broker.features.queues.exchanges.receiver import Held, Kind
+from broker.features.queues.routing.message import (
+    Fields,
+    Message,
+    Properties,
+    Property,
+    join_properties,
+    parse_properties,
+)
+from broker.features.queues.routing.table import encode_table, short_string
+from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name
+from broker.protocols.http.rabbitmq.queues import QUEUE, on_queue
+from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, anywhere
+from broker.service.administration.exchanges import json_value
+from broker.service.administration.limits import PEEK_BYTES, PEEK_MESSAGES_MAX
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+
+OUTCOMES: Final = {
+    "ack_requeue_true": Outcome.REQUEUE,
+    "reject_requeue_true": Outcome.REQUEUE,
+    "ack_requeue_false": Outcome.ACKNOWLEDGE,
+    "reject_requeue_false": Outcome.REJECT,
+}
+_PROPERTIES: Final = {one.name.lower(): one for one in Property}
+_NUMBER_BYTES: Final = {Property.DELIVERY_MODE: 1, Property.PRIORITY: 1, Property.TIMESTAMP: 8}
+
+
+def _encoded(name: Property, value: object) -> bytes:
+    if name is Property.HEADERS:
+        if isinstance(value, dict) or value == []:
+            return encode_table(dict(value))
+    elif size := _NUMBER_BYTES.get(name):
+        if type(value) is int and 0 <= value < 1 << 8 * size:
+            return value.to_bytes(size, "big")
+    elif isinstance(value, str):
+        return short_string(value)[1:]
+    raise InvalidArgument(f"invalid property {name.name.lower()}: {quoted(value)}")
+
+
+def _properties(call: Call) -> Properties:
+    fields = Fields()
+    for name, value in call.field("properties", Json()).items():
+        if name not in _PROPERTIES:
+            raise InvalidArgument(f"unknown property {quoted(name)}; put it in headers")
+        fields[_PROPERTIES[name]] = _encoded(_PROPERTIES[name], value)
+    user, known = fields.get(Property.USER_ID), call.principal.name
+    if known and user not in (None, known.encode()):
+        raise InvalidArgument(f"the property user_id must be {quoted(known)}, or be left out")
+    return parse_properties(join_properties(fields))
+
+
+def _payload(call: Call) -> bytes:
+    text, encoding = call.field("payload", ""), call.field("payload_encoding", "")
+    if encoding not in ("string", "base64"):
+        raise InvalidArgument(f"invalid payload_encoding {quoted(encoding)}; use string or base64")
+    try:
+        return text.encode() if encoding == "string" else b64decode(text, validate=True)
+    except ValueError as error:
+        raise InvalidArgument(f"the payload is not valid as {encoding}: {error}") from None
+
+
+async def _publish(call: Call) -> Json:
+    call.require("routing_key", "payload")
+    name, key = exchange_name(call.path["exchange"]), call.field("routing_key", "")
+    message = Message(name, key, _properties(call), _payload(call))
+    queues = await call.broker.exchanges.publish(call.principal, call.namespace, message)
+    return {"routed": bool(queues)}
+
+
+def _shown(name: Property, properties: Properties) -> object:
+    if name is Property.HEADERS:
+        return json_value(properties.headers)
+    value = properties.fields[name]
+    return int.from_bytes(value, "big") if name in _NUMBER_BYTES else json_value(value)
+
+
+def _described(message: Message, max_bytes: int, *, is_base64: bool) -> Json:
+    body, properties = message.body[: max_bytes or None], message.properties
+    payload = {"payload": b64encode(body).decode(), "payload_encoding": "base64"}
+    if not is_base64:
+        with suppress(UnicodeDecodeError):
+            payload = {"payload": body.decode(), "payload_encoding": "string"}
+    return {
+        "payload_bytes": len(message.body),
+        "exchange": message.exchange,
+        "routing_key": message.routing_key,
+        "properties": {one.name.lower(): _shown(one, properties) for one in properties.fields},
+        **payload,
+    }
+
+
+async def take(
+    call: Call, queue: str, count: int, outcome: Kind
+) -> list[tuple[Message, bool, int]]:
+    """Get up to `count` messages, give them this outcome, and wait until that is durable.
+
+    Return each with whether it is redelivered, and with the number of those that remained.
+    """
+    requests = call.broker.exchanges
+    receiver = (await requests.link(call.principal, CONSUME, call.namespace, queue)).receiver
+    found, held, size_bytes = [], list[Held](), 0
+    async with requests.in_time():
+        try:
+            while len(found) < min(count, PEEK_MESSAGES_MAX) and size_bytes < PEEK_BYTES:
+                got, remaining = await receiver.get()
+                if got is None:
+                    break
+                held.append(got[1])
+                found.append((got[0], got[1].is_redelivered, remaining))
+                size_bytes += got[0].size_bytes
+        except BaseException:
+            outcome = Outcome.UNUSED
+            raise
+        finally:
+            for one in held:
+                one.settle(outcome)
+        await receiver.settled()
+    return found
+
+
+async def _get(call: Call) -> list[Json]:
+    call.require("count", "ackmode", "encoding")
+    if (mode := call.field("ackmode", "")) not in OUTCOMES:
+        raise InvalidArgument(f"invalid ackmode {quoted(mode)}; use {', '.join(OUTCOMES)}")
+    if (encoding := call.field("encoding", "")) not in ("auto", "base64"):
+        raise InvalidArgument(f"invalid encoding {quoted(encoding)}; use auto or base64")
+    count, max_bytes = call.field("count", 0), max(call.field("truncate", 0), 0)
+    await call.topology()  # raises an error if the namespace is missing
+    return [
+        _described(message, max_bytes, is_base64=encoding == "base64")
+        | {"redelivered": is_redelivered, "message_count": remaining}
+        for message, is_redelivered, remaining in await take(
+            call, call.path["queue"], count, OUTCOMES[mode]
+        )
+    ]
+
+
+ROUTES: Final = (
+    # The permission for the default exchange depends on the routing key in the body.
+    Route("POST", f"{EXCHANGE}/publish", ANY_ROLE, _publish, anywhere, audits_body=False),
+    Route("POST", f"{QUEUE}/get", CONSUME, _get, on_queue),
+)

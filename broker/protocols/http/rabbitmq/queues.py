@@ -1,0 +1,184 @@
+"""Routes for queues and their consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.api.requests import Principal
+from broker.features.queues.requests import REPLY_PREFIX
+from broker.features.queues.routing.table import decode_table, encode_table
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Queue
+from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
+from broker.protocols.http.rabbitmq.listing import listed, with_columns
+from broker.protocols.http.rabbitmq.route import (
+    Call,
+    Json,
+    Path,
+    Reply,
+    Route,
+    list_routes,
+    namespace_of,
+    stored,
+    virtual_host_of,
+)
+from broker.service.administration.exchanges import json_value, routing_resource
+from broker.service.administration.queue_view import ListedQueue
+from broker.service.monitoring.usage import QueueConsumer
+from magnetar.admin.connection_values import ConnectionInfo
+from magnetar.admin.topic_values import Traffic
+
+QUEUE: Final = "queues/{vhost}/{queue}"
+
+
+def on_queue(path: Path, _principal: Principal) -> Resource:
+    """Return what stands for the path's queue in grants."""
+    return routing_resource(namespace_of(path["vhost"]), None, path["queue"])
+
+
+def shown_queues(topology: Topology) -> list[Queue]:
+    """Return the queues by name, without those for delayed messages and direct replies."""
+    names = sorted(one for one in topology.queues if not one.startswith(REPLY_PREFIX))
+    return [*filter(None, map(topology.active, names))]
+
+
+async def listed_queues(call: Call) -> list[ListedQueue]:
+    """Return the queues of the path's virtual host, or of all that the caller may list."""
+    queues = await call.from_topologies(
+        lambda namespace, topology: [(namespace, one) for one in shown_queues(topology)]
+    )
+    return await call.api.queue_view.all(queues)
+
+
+def message_stats(incoming: Traffic, outgoing: Traffic) -> Json:
+    """Return RabbitMQ's totals and rates of publishes and deliveries."""
+    return {
+        "publish": incoming.messages,
+        "publish_details": {"rate": incoming.messages_per_second},
+        "deliver_get": outgoing.messages,
+        "deliver_get_details": {"rate": outgoing.messages_per_second},
+    }
+
+
+def depth(ready: int, unacknowledged: int) -> Json:
+    """Return RabbitMQ's three counts. Autoscalers need `messages` to include the busy ones."""
+    return {
+        "messages": ready + unacknowledged,
+        "messages_ready": ready,
+        "messages_unacknowledged": unacknowledged,
+    }
+
+
+def _described(call: Call, found: ListedQueue) -> Json:
+    queue, usage = found.queue, found.usage
+    kind = queue.rules.queue_type
+    described = {
+        "name": queue.name,
+        "vhost": virtual_host_of(found.namespace),
+        "type": kind,
+        "durable": queue.durable,
+        "auto_delete": queue.auto_delete,
+        "exclusive": bool(queue.holder),
+        "arguments": {"x-queue-type": kind} | json_value(decode_table(queue.arguments)),
+        "node": (usage and usage.owner) or call.broker.settings.broker_id,
+        "state": "down" if usage is None else "running",
+    }
+    if usage is None:
+        return described
+    first = usage.attached[0] if usage.attached else None
+    is_single = queue.rules.single_active_consumer
+    return described | {
+        **depth(usage.ready, usage.unacknowledged),
+        "consumers": usage.consumers,
+        "exclusive_consumer_tag": first.name if first and first.exclusive else None,
+        "single_active_consumer_tag": first.name if first and is_single else None,
+        "message_stats": message_stats(usage.incoming, usage.outgoing),
+    }
+
+
+def _consumer(found: ListedQueue, one: QueueConsumer, connection: ConnectionInfo | None) -> Json:
+    rules, channel = found.queue.rules, {}
+    if connection is not None:
+        channel = {
+            "name": f"{connection.id} ({one.channel})",
+            "number": one.channel,
+            "connection_name": connection.id,
+            **peer_of(connection),
+        }
+    status = "single_active" if rules.single_active_consumer else "up"
+    return {
+        "consumer_tag": one.name,
+        "queue": {"name": found.queue.name, "vhost": virtual_host_of(found.namespace)},
+        "ack_required": not one.no_ack,
+        "active": one.active,
+        "activity_status": status if one.active else "waiting",
+        "exclusive": one.exclusive,
+        "prefetch_count": one.prefetch,
+        "consumer_timeout": 0,
+        "arguments": {"x-priority": one.priority} if one.priority else {},
+        "channel_details": channel,
+    }
+
+
+async def _consumers(call: Call, queues: list[ListedQueue]) -> list[Json]:
+    """A consumer's user and address are shown only to those who may list its connection."""
+    attached = [(found, one) for found in queues if found.usage for one in found.usage.attached]
+    connections: Mapping[str, ConnectionInfo] = (
+        {one.id: one for one in await connections_of(call)} if attached else {}
+    )
+    return [_consumer(found, one, connections.get(one.connection)) for found, one in attached]
+
+
+async def _list_consumers(call: Call) -> object:
+    return listed(call, await _consumers(call, await listed_queues(call)))
+
+
+async def _list(call: Call) -> object:
+    return listed(call, [_described(call, one) for one in await listed_queues(call)])
+
+
+async def _get(call: Call) -> Json:
+    queue = (await call.topology()).queue(call.path["queue"])
+    found = await call.api.queue_view.one(call.namespace, queue)
+    details = {"consumer_details": await _consumers(call, [found])}
+    return with_columns(call, [_described(call, found) | details])[0]
+
+
+async def _put(call: Call) -> Reply:
+    arguments = call.field("arguments", Json())
+    if kind := call.field("type", ""):
+        arguments = {"x-queue-type": kind} | arguments
+    wanted = Queue(
+        call.path["queue"],
+        call.field("durable", False),
+        call.field("auto_delete", False),
+        encode_table(arguments),
+    )
+    is_new = (await call.topology()).active(wanted.name) is None
+    await call.broker.exchanges.declare_queue(call.principal, call.namespace, wanted)
+    return stored(is_new=is_new)
+
+
+async def _delete(call: Call) -> None:
+    await call.api.exchanges.delete_queue(
+        call.namespace,
+        call.path["queue"],
+        if_unused=call.flag("if-unused"),
+        if_empty=call.flag("if-empty"),
+    )
+
+
+async def _purge(call: Call) -> None:
+    await call.api.exchanges.purge(call.namespace, call.path["queue"])
+
+
+ROUTES: Final = (
+    *list_routes("queues", "exchanges.list", _list),
+    Route("GET", QUEUE, "queues.get", _get, on_queue),
+    Route("PUT", QUEUE, "queues.declare", _put, on_queue),
+    Route("DELETE", QUEUE, "queues.delete", _delete, on_queue),
+    Route("DELETE", f"{QUEUE}/contents", "queues.purge", _purge, on_queue),
+    *list_routes("consumers", "exchanges.list", _list_consumers),
+)

@@ -1,0 +1,169 @@
+"""A route of the management API, and the authorized call that its handler gets."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple, TypeVar
+
+from broker.access.rules import Resource, namespace_resource
+from broker.api.requests import Principal
+from broker.features.queues.routing.topology import Topology
+from broker.protocols.credentials import full_namespace
+from broker.protocols.handler import HandlerContext
+from broker.service.administration.requests import AdministrationApi
+from broker.service.broker import Broker
+from broker.service.health import BrokerHealth
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument, ResourceNotFound, TopicNotFound
+from magnetar.topic import DEFAULT_TENANT
+
+ANY_ROLE: Final = "cluster.get"
+"""The operation of a route whose handler authorizes each item that it shows or uses."""
+
+Json = dict[str, Any]
+Path = Mapping[str, str]
+Value = TypeVar("Value")
+
+_KINDS: Final = {str: "a string", int: "an integer", bool: "true or false", dict: "an object"}
+
+
+def namespace_of(virtual_host: str) -> str:
+    """Return tenant/namespace for a virtual host, as for AMQP."""
+    return full_namespace(virtual_host.removeprefix("/"))
+
+
+def virtual_host_of(namespace: str) -> str:
+    """Return the shortest name of a namespace's virtual host."""
+    return "/" if namespace == namespace_of("/") else namespace.removeprefix(f"{DEFAULT_TENANT}/")
+
+
+def in_namespace(path: Path, _principal: Principal) -> Resource:
+    """Return the namespace of the path's virtual host, or the cluster if it has none."""
+    return namespace_resource(namespace_of(path["vhost"])) if "vhost" in path else Resource()
+
+
+def anywhere(_path: Path, _principal: Principal) -> Resource:
+    """Return the cluster, as the resource of `ANY_ROLE`."""
+    return Resource()
+
+
+class Reply(NamedTuple):
+    """A response with another status than 200 for a body, or 204 for None."""
+
+    status: HTTPStatus
+    body: object = None
+    location: str = ""
+
+
+def stored(*, is_new: bool) -> Reply:
+    """Return the response to a PUT."""
+    return Reply(HTTPStatus.CREATED if is_new else HTTPStatus.NO_CONTENT)
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """An authorized request. Its parsers raise InvalidArgument."""
+
+    context: HandlerContext
+    health: BrokerHealth
+    api: AdministrationApi
+    principal: Principal
+    path: Path
+    query: Mapping[str, str]
+    body: Json
+
+    @property
+    def broker(self) -> Broker:
+        return self.context.broker
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the virtual host in the path."""
+        return namespace_of(self.path["vhost"])
+
+    def field(self, name: str, default: Value) -> Value:
+        """Return a field of the body, which must have the type of its default."""
+        value = self.body.get(name)
+        if isinstance(default, bool) and value in ("true", "false"):
+            value = value == "true"
+        elif isinstance(default, dict) and value == []:  # an empty map of Erlang or PHP
+            value = None
+        elif type(default) is int and isinstance(value, str):
+            with suppress(ValueError):
+                value = int(value)
+        if value is None:
+            return default
+        if type(value) is not type(default):
+            raise InvalidArgument(f"invalid {name} {quoted(value)}; send {_KINDS[type(default)]}")
+        return value
+
+    def require(self, *names: str) -> None:
+        """Raise InvalidArgument unless the body has these fields."""
+        if missing := [name for name in names if self.body.get(name) is None]:
+            raise InvalidArgument(f"the body lacks {', '.join(missing)}")
+
+    def flag(self, name: str) -> bool:
+        """Return a boolean query parameter, which is false by default."""
+        if (text := self.query.get(name, "").lower()) not in ("", "true", "false"):
+            raise InvalidArgument(f"invalid {name} {quoted(text)}; use true or false")
+        return text == "true"
+
+    async def tenants(self) -> tuple[str, ...]:
+        """Return the tenants in which the caller can have permissions."""
+        own = self.principal.tenant
+        return (own,) if own else await self.api.tenants.list_tenants()
+
+    async def namespaces(self, operation: str = "exchanges.list") -> list[str]:
+        """Return the path's namespace, or else all in which the caller may do `operation`.
+
+        Raises ResourceNotFound.
+        """
+        if "vhost" in self.path:
+            await self.api.tenants.get_namespace(*self.namespace.split("/"))
+            return [self.namespace]
+        found = []
+        for tenant in await self.tenants():
+            with suppress(ResourceNotFound):  # it was deleted meanwhile
+                for name in await self.api.tenants.list_namespaces(tenant):
+                    resource = Resource.named(namespace=name)
+                    if await self.broker.access.allows(self.principal, operation, resource):
+                        found.append(name)
+        return sorted(found, key=virtual_host_of)
+
+    async def topology(self) -> Topology:
+        """Return the topology of the path's namespace. Use it only until the next `await`."""
+        return await self.broker.exchanges.stored_topology(self.principal, self.namespace)
+
+    async def from_topologies(self, take: Callable[[str, Topology], list[Value]]) -> list[Value]:
+        """Return what `take` returns for each of `namespaces` with its topology."""
+        found: list[Value] = []
+        for name in await self.namespaces():
+            with suppress(TopicNotFound):  # it was deleted meanwhile
+                found += take(name, await self.broker.exchanges.topology(self.principal, name))
+        return found
+
+
+class Route(NamedTuple):
+    """A call of the API. `path` follows /api/, and has a `{name}` for each variable part."""
+
+    method: str
+    path: str
+    operation: str
+    """The key of `broker.access.rules.RULES` that the caller needs on the `resource`."""
+    handler: Callable[[Call], Awaitable[object]]
+    resource: Callable[[Path, Principal], Resource] = in_namespace
+    audits_body: bool = True
+    """False if the body may have secrets or messages."""
+
+
+def list_routes(
+    path: str, operation: str, handler: Callable[[Call], Awaitable[object]]
+) -> tuple[Route, Route]:
+    """Return the routes that list something in all virtual hosts, and in one."""
+    return (
+        Route("GET", path, ANY_ROLE, handler),
+        Route("GET", f"{path}/{{vhost}}", operation, handler),
+    )

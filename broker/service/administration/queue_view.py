@@ -1,0 +1,108 @@
+"""Collects the figures of queues from their owners, and from the records of unloaded topics."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from broker.access.context import require_principal
+from broker.features.queues.requests import ExchangeRequests
+from broker.features.queues.routing.names import queue_topic
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue
+from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
+from broker.service.administration.routing import Owner, Routing
+from broker.service.monitoring.usage import QueueUsage, TopicUsage
+from magnetar.errors import MagnetarError
+
+MAX_LOADS: Final = 32
+"""How many topics one listing may load, because their records lack the figures."""
+_UNKNOWN: Final = TopicUsage("", known=False)
+
+
+class ListedQueue(NamedTuple):
+    """A queue with its figures, or None if its owner did not give them."""
+
+    namespace: str
+    queue: Queue
+    usage: QueueUsage | None
+
+
+class QueueView:
+    """The figures of queues, on behalf of the current principal."""
+
+    def __init__(self, requests: ExchangeRequests, routing: Routing) -> None:
+        self._requests = requests
+        self._routing = routing
+
+    async def one(self, namespace: str, queue: Queue) -> ListedQueue:
+        """Return a queue's current figures. This loads its topic, but is no use of the queue."""
+        counts = await self._requests.inspect(require_principal(), namespace, queue)
+
+        async def ask(owner: Owner, topic: str) -> ListedQueue:
+            for row in (await owner.inspection.usage(topic)).topics:
+                if row.queue is not None:
+                    return ListedQueue(namespace, queue, row.queue)
+            stats = await owner.topics.stats(topic)  # release 0.3 has only these
+            own = [one for one in stats.subscriptions if one.name == SUBSCRIPTION]
+            usage = QueueUsage(
+                counts.messages,
+                sum(one.unacknowledged_messages for one in own),
+                counts.consumers,
+                stats.incoming,
+                own[0].outgoing if own else stats.outgoing,
+                owner=stats.owner,
+            )
+            return ListedQueue(namespace, queue, usage)
+
+        async with self._requests.in_time():
+            return await self._routing.at_owner(queue_topic(namespace, queue), ask)
+
+    async def all(self, queues: Sequence[tuple[str, Queue]]) -> list[ListedQueue]:
+        """Return the figures of these queues, each given with its namespace.
+
+        It loads only topics whose figures nobody knows, such as after a crash of their owner.
+        """
+        if not queues:
+            return []
+        rows = await self._rows(_shared_prefix({namespace for namespace, _ in queues}))
+        found, loaded, unloaded = [], list[int](), list[int]()
+        for index, (namespace, queue) in enumerate(queues):
+            row = rows.get(queue_topic(namespace, queue).full, _UNKNOWN)
+            found.append(ListedQueue(namespace, queue, _usage_in(row)))
+            if found[-1].usage is None:
+                (loaded if row.loaded else unloaded).append(index)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
+
+        async def complete(index: int) -> None:
+            async with slots:
+                with suppress(MagnetarError):
+                    found[index] = await self.one(*queues[index])
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
+                await asyncio.gather(*map(complete, loaded + unloaded[:MAX_LOADS]))
+        return found
+
+    async def _rows(self, prefix: str) -> dict[str, TopicUsage]:
+        reports, _ = await self._routing.at_every_broker(
+            lambda broker, _name: broker.inspection.usage(prefix)
+        )
+        rows = [row for report in reports for row in report.topics]
+        return {row.name: row for row in sorted(rows, key=lambda row: row.loaded)}
+
+
+def _shared_prefix(namespaces: set[str]) -> str:
+    for names in (namespaces, {one.partition("/")[0] for one in namespaces}):
+        if len(names) == 1:
+            return f"{min(names)}/"
+    return ""
+
+
+def _usage_in(row: TopicUsage) -> QueueUsage | None:
+    if row.queue is not None or row.loaded or not row.known:
+        return row.queue
+    if row.subscriptions == 1 or not row.backlog_messages:
+        return QueueUsage(row.backlog_messages)
+    return None
