@@ -14,10 +14,12 @@ import aiohttp
 import grpc
 import pytest
 from google.protobuf.message_factory import GetMessageClass
+from yarl import URL
 
 from broker.access.rules import RULES
 from broker.node import BrokerNode
 from broker.protocols.http.credentials import OPERATIONS as PAGES
+from broker.protocols.http.rabbitmq.routes import ROUTES as RABBITMQ_ROUTES
 from broker.protocols.http.rest.routes import ROUTES
 from broker.protocols.rpc.operations import OPERATIONS
 from magnetar.errors import InvalidArgument
@@ -138,6 +140,20 @@ async def test_every_multiplexed_stream(node: BrokerNode) -> None:
                 assert error.message == f"permitted {OPERATIONS[name]}", (name, role, tenant)
             else:
                 assert error.code == broker_pb2.UNAUTHORIZED, (name, role, tenant)
+
+
+async def test_every_route_of_rabbitmq(node: BrokerNode) -> None:
+    async with aiohttp.ClientSession(f"http://{node.admin_address}") as http:
+        for route, role, tenant in product(RABBITMQ_ROUTES, ROLES, ("shop", "other")):
+            parts = defaultdict(lambda: "1", vhost=f"{tenant}%2Fsales", user=f"{tenant}%2Fann")
+            url = URL(f"/api/{route.path}".format_map(parts), encoded=True)
+            async with http.request(route.method, url, headers=headers(role)) as answer:
+                text = await answer.text()
+
+            if expected(role, route.operation, "/shop" in url.raw_path):
+                assert f"permitted {route.operation}" in text, (route.method, url, role)
+            else:
+                assert answer.status == 401, (route.method, url, role)
 
 
 async def test_every_route_and_page(node: BrokerNode) -> None:

@@ -4,6 +4,6 @@
 - `routes`: the table of all routes, and the calls that are refused.
 - `route`: a route, and the authorized call that its handler gets.
 - `listing`: filters, sorts and pages lists, and selects their columns.
-- `virtual_hosts`, `queues`, `exchanges`, `bindings`, `messages`, `connections`, `users`,
-  `cluster`, `health`: the handlers.
+- `virtual_hosts`, `queues`, `exchanges`, `bindings`, `messages`, `policies`, `connections`,
+  `users`, `cluster`, `health`: the handlers.
 """

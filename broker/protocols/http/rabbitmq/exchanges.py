@@ -45,6 +45,7 @@ def _described(namespace: str, one: Exchange) -> Json:
         "auto_delete": one.auto_delete,
         "internal": one.internal,
         "arguments": json_value(decode_table(one.arguments)),
+        **({"policy": one.matched.policy} if one.matched.policy else {}),
     }
 
 

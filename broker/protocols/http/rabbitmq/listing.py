@@ -42,7 +42,7 @@ def listed(call: Call, items: list[Json]) -> list[Json] | Json:
     matches = _name_filter(call)
     matching = [one for one in items if matches(one.get("name", ""))]
     pages = -(-len(matching) // size)
-    if page > max(pages, 1):
+    if page > 1 and page > pages:
         raise PageOutOfRange(f"page {page} is out of range; the last page is {max(pages, 1)}")
     shown = matching[(page - 1) * size : page * size]
     return {

@@ -109,7 +109,7 @@ async def take(
     """
     requests = call.broker.exchanges
     receiver = (await requests.link(call.principal, CONSUME, call.namespace, queue)).receiver
-    found, held, size_bytes = [], list[Held](), 0
+    found, held, size_bytes = list[tuple[Message, bool, int]](), list[Held](), 0
     async with requests.in_time():
         try:
             while len(found) < min(count, PEEK_MESSAGES_MAX) and size_bytes < PEEK_BYTES:

@@ -7,10 +7,9 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.api.requests import Principal
-from broker.features.queues.requests import REPLY_PREFIX
 from broker.features.queues.routing.table import decode_table, encode_table
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import Queue
+from broker.features.queues.routing.values import REPLY_PREFIX, Queue
 from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
 from broker.protocols.http.rabbitmq.route import (
@@ -82,6 +81,9 @@ def _described(call: Call, found: ListedQueue) -> Json:
         "auto_delete": queue.auto_delete,
         "exclusive": bool(queue.holder),
         "arguments": {"x-queue-type": kind} | json_value(decode_table(queue.arguments)),
+        "policy": queue.matched.policy or None,
+        "operator_policy": queue.matched.operator_policy or None,
+        "effective_policy_definition": queue.matched.definition,
         "node": (usage and usage.owner) or call.broker.settings.broker_id,
         "state": "down" if usage is None else "running",
     }
@@ -116,7 +118,7 @@ def _consumer(found: ListedQueue, one: QueueConsumer, connection: ConnectionInfo
         "activity_status": status if one.active else "waiting",
         "exclusive": one.exclusive,
         "prefetch_count": one.prefetch,
-        "consumer_timeout": 0,
+        "consumer_timeout": rules.consumer_timeout or 0,
         "arguments": {"x-priority": one.priority} if one.priority else {},
         "channel_details": channel,
     }

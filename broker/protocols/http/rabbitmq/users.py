@@ -1,14 +1,140 @@
-"""Routes for stored users. A plain name is one of the caller's tenant, or else of the cluster."""
+"""Routes for the stored users of tenants. The tag `administrator` is a grant on the tenant."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route
+from broker.access.rules import Resource
+from broker.api.requests import Principal
+from broker.protocols.http.rabbitmq.listing import listed
+from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Path, Reply, Route, stored
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument, NotSupported, ResourceNotFound
+from magnetar.topic import DEFAULT_TENANT, check_name
+from tenants.roles import tenant_role
+from tenants.users import user_name
+
+ADMINISTRATOR: Final = "administrator"
+MANAGEMENT: Final = "management"
+"""Every user has this tag, because the API allows what the user's permissions allow."""
+
+
+def _home(principal: Principal) -> str:
+    return principal.tenant or DEFAULT_TENANT
+
+
+def user_of(path: Path, principal: Principal) -> tuple[str, str]:
+    """Return the tenant and the name of the path's user.
+
+    It is TENANT/NAME, or else a user of the caller's tenant, or of the tenant `public`.
+    """
+    tenant, _, name = path["user"].rpartition("/")
+    check_name(tenant := tenant or _home(principal), "tenant")
+    return tenant, user_name(name)
+
+
+def on_user(path: Path, principal: Principal) -> Resource:
+    """Return the tenant of the path's user."""
+    return Resource(user_of(path, principal)[0])
+
+
+def _roles(tenant: str, name: str) -> set[str]:
+    return {name, tenant_role(tenant, name)}
+
+
+async def _administrators(call: Call, tenant: str) -> set[str]:
+    return {*(await call.api.tenants.get_tenant(tenant)).admin_roles}
+
+
+def _described(call: Call, tenant: str, name: str, administrators: set[str]) -> Json:
+    return {
+        "name": name if tenant == _home(call.principal) else f"{tenant}/{name}",
+        "tags": [ADMINISTRATOR if _roles(tenant, name) & administrators else MANAGEMENT],
+        "limits": {},
+    }
 
 
 async def _whoami(call: Call) -> Json:
-    return {"name": call.principal.name, "tags": []}
+    home = Resource(_home(call.principal))
+    administers = await call.broker.access.allows(call.principal, "users.set", home)
+    return {"name": call.principal.name, "tags": [ADMINISTRATOR if administers else MANAGEMENT]}
 
 
-ROUTES: Final = (Route("GET", "whoami", ANY_ROLE, _whoami),)
+async def _list(call: Call) -> object:
+    found = []
+    for tenant in await call.tenants():
+        if await call.broker.access.allows(call.principal, "users.list", Resource(tenant)):
+            with suppress(ResourceNotFound):  # it was deleted meanwhile
+                administrators = await _administrators(call, tenant)
+                names = await call.api.users.list(tenant)
+                found += [_described(call, tenant, one, administrators) for one in names]
+    return listed(call, found)
+
+
+async def _get(call: Call) -> Json:
+    user = await call.api.users.get(*user_of(call.path, call.principal))
+    return _described(call, user.tenant, user.name, await _administrators(call, user.tenant))
+
+
+def _is_administrator(call: Call) -> bool:
+    tags = call.body["tags"]
+    tags = tags.split(",") if isinstance(tags, str) else tags
+    if not isinstance(tags, list) or not all(isinstance(one, str) for one in tags):
+        raise InvalidArgument(f"invalid tags {quoted(tags)}; send a list of strings")
+    names = {one.strip() for one in tags}
+    if ADMINISTRATOR not in names and (others := names - {"", MANAGEMENT}):
+        raise NotSupported(
+            f"the tag {quoted(min(others))} is not supported; use {ADMINISTRATOR} or {MANAGEMENT}."
+            " Any permission in a virtual host lets a user monitor it"
+        )
+    return ADMINISTRATOR in names
+
+
+async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
+    held = _roles(tenant, name) & await _administrators(call, tenant)
+    if wanted and not held:
+        await call.api.permissions.grant(tenant_role(tenant, name), ["admin"], tenant=tenant)
+    for role in () if wanted else held:
+        await call.api.permissions.revoke(role, tenant=tenant)
+
+
+async def _put(call: Call) -> Reply:
+    call.require("tags")
+    users, (tenant, name) = call.api.users, user_of(call.path, call.principal)
+    is_administrator = _is_administrator(call)
+    password, hashed = (call.body.get(one) or "" for one in ("password", "password_hash"))
+    if not isinstance(password, str) or not isinstance(hashed, str):  # the error must not quote it
+        raise InvalidArgument("invalid password or password_hash; send a string")
+    await call.broker.access.check(call.principal, "permissions.set", Resource(tenant))
+    found = None
+    with suppress(ResourceNotFound):
+        found = await users.get(tenant, name)
+    if found is None or hashed:
+        groups, hashed = found.groups if found else (), hashed and f"$rabbitmq${hashed}"
+        await users.create(tenant, name, password, groups, hashed, overwrite=True)
+    elif password:
+        await users.set_password(tenant, name, password)
+    await _set_administrator(call, tenant, name, wanted=is_administrator)
+    return stored(is_new=found is None)
+
+
+async def _delete(call: Call) -> None:
+    """As in RabbitMQ, a later user of the same name starts without tags and permissions."""
+    tenant, name = user_of(call.path, call.principal)
+    await call.api.users.get(tenant, name)
+    await call.broker.access.check(call.principal, "permissions.set", Resource(tenant))
+    for namespace in await call.api.tenants.list_namespaces(tenant):
+        for role in _roles(tenant, name):
+            await call.api.pattern_permissions.delete(namespace, role)
+    await _set_administrator(call, tenant, name, wanted=False)
+    await call.api.users.delete(tenant, name)
+
+
+ROUTES: Final = (
+    Route("GET", "whoami", ANY_ROLE, _whoami),
+    Route("GET", "users", ANY_ROLE, _list),
+    Route("GET", "users/{user}", "users.list", _get, on_user),
+    Route("PUT", "users/{user}", "users.set", _put, on_user, audits_body=False),
+    Route("DELETE", "users/{user}", "users.set", _delete, on_user),
+)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
+from broker.features.queues.routing.policies import CLASSIC, Defaults
+from broker.features.queues.routing.topology import Topology
 from broker.protocols.http.rabbitmq.connections import close_all, connections_of
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import (
@@ -16,13 +19,15 @@ from broker.protocols.http.rabbitmq.route import (
     stored,
     virtual_host_of,
 )
-from magnetar.errors import NotSupported, ResourceExists
+from magnetar.errors import NotSupported, ResourceExists, Unauthorized
 
 NOT_STORED: Final = ("description", "tags", "tracing", "protected_from_deletion")
+_UNSET: Final[tuple[object, ...]] = (None, "", [], [""], False, "false")
 
 
-async def _described(call: Call, namespace: str) -> Json:
-    metadata = {"description": "", "tags": [], "default_queue_type": "classic"}
+def _described(call: Call, namespace: str, topology: Topology) -> Json:
+    kind = topology.policies.defaults.queue_type or CLASSIC
+    metadata = {"description": "", "tags": [], "default_queue_type": kind}
     return {
         "name": virtual_host_of(namespace),
         **metadata,
@@ -34,35 +39,52 @@ async def _described(call: Call, namespace: str) -> Json:
 
 
 async def _list(call: Call) -> object:
-    return listed(call, [await _described(call, one) for one in await call.namespaces()])
+    return listed(call, await call.from_topologies(lambda *one: [_described(call, *one)]))
 
 
 async def _get(call: Call) -> Json:
-    return await _described(call, *await call.namespaces())
+    return _described(call, call.namespace, await call.topology())
 
 
 async def _put(call: Call) -> Reply:
     if given := [name for name in NOT_STORED if call.body.get(name) not in _UNSET]:
         raise NotSupported(f"a virtual host has no {given[0]}; leave it out")
+    kind = call.field("default_queue_type", "").replace("undefined", "")
+    Defaults(kind).check()
+    tenant, name = call.namespace.split("/")
     try:
-        await call.api.tenants.create_namespace(*call.namespace.split("/"))
+        await call.api.tenants.create_namespace(tenant, name)
     except ResourceExists:
+        await _set_queue_type(call, kind)
         return stored(is_new=False)
+    try:
+        await _set_queue_type(call, kind)
+    except (NotSupported, Unauthorized):  # a refused call changes nothing
+        await call.api.namespace_deletion.delete(tenant, name)
+        raise
     return stored(is_new=True)
+
+
+async def _set_queue_type(call: Call, kind: str) -> None:
+    if kind:
+        defaults = await call.api.exchanges.defaults(call.namespace)
+        if kind != (defaults.queue_type or CLASSIC):
+            await call.api.exchanges.set_defaults(
+                call.namespace, replace(defaults, queue_type=kind)
+            )
 
 
 async def _delete(call: Call) -> None:
     tenant, name = call.namespace.split("/")
+    connections = await connections_of(call, needs_all=True)
     await call.api.namespace_deletion.delete(tenant, name, with_queues=True)
-    await close_all(call, await connections_of(call))
+    await close_all(call, connections)
 
 
 async def _limits(call: Call) -> list[Json]:
     await call.namespaces()
     return []
 
-
-_UNSET: Final[tuple[object, ...]] = (None, "", [], [""], False, "false")
 
 ROUTES: Final = (
     Route("GET", "vhosts", ANY_ROLE, _list),

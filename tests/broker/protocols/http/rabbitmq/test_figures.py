@@ -7,6 +7,7 @@ from broker.service.administration import queue_view
 from broker.service.administration.inspection import UsageReport
 from broker.service.administration.local_inspection import LocalInspection
 from broker.service.health import BrokerHealth
+from magnetar.errors import AlreadyClosed
 from tests.broker.protocols.amqp.conftest import Inbox, publish, until
 from tests.broker.protocols.http.rabbitmq.conftest import ours
 from tests.broker.protocols.pulsar import cluster as waiting
@@ -69,17 +70,19 @@ def test_a_list_has_the_depth_of_unloaded_queues_and_loads_none(api, admin, clus
         body = {"routing_key": name, "payload": "", "payload_encoding": "string"}
         assert api("POST", "exchanges/@/amq.default/publish", body).status == 200
 
-    async def unload_while_idle() -> None:
-        for node in cluster.nodes:
-            for topic in filter(None, map(node.broker.registry.get, topics)):
-                await node.broker.registry.unload(topic.name)
-
     def known() -> int:
         return sum(
             x in topics for node in cluster.nodes for x, _ in [*node.broker.inventory.unloaded()]
         )
 
-    cluster.run(unload_while_idle())
+    async def close_links_as_idle() -> None:
+        router, namespace = cluster.nodes[0].broker.exchanges.router, f"public/{api.host}"
+        for queue in (await router.topology(namespace)).queues.values():
+            router.link(namespace, queue).close(AlreadyClosed("idle"))
+
+    cluster.run(close_links_as_idle())
+    for topic in topics:
+        admin.topics.unload(topic)
     waiting.until(lambda: known() == len(topics))
 
     assert [one["messages"] for one in api.get("queues/@")] == [1, 0, 2]

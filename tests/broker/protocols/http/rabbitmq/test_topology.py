@@ -7,6 +7,7 @@ from pika.exceptions import ConnectionClosedByBroker
 
 from tests.broker.protocols.amqp.conftest import until
 from tests.broker.protocols.http.rabbitmq.conftest import ours
+from tests.broker.protocols.pulsar import cluster as waiting
 
 DURABLE = {"durable": True}
 
@@ -49,7 +50,7 @@ def test_declarations_have_the_statuses_of_rabbitmq(api):
         ("DELETE", "queues/@/q?if-empty=true", None, 204),
         ("DELETE", "exchanges/@/a%2Fb", None, 204),
         ("DELETE", "exchanges/@/a%2Fb", None, 404),
-        ("GET", "queues/@?page=9", None, 200),
+        ("GET", "queues/@?page=1", None, 200),
         ("GET", "exchanges/@?page=9", None, 400),
         ("GET", "exchanges/@?page=1&page_size=501", None, 400),
         ("GET", "vhost-limits/@", None, 200),
@@ -58,6 +59,25 @@ def test_declarations_have_the_statuses_of_rabbitmq(api):
     ]
 
     assert [(*one[:3], api(*one[:3]).status) for one in calls] == calls
+
+
+def test_policies_and_the_default_type_apply_to_queues(api):
+    def policy(length: object) -> dict:
+        return {"pattern": "^q", "apply-to": "queues", "definition": {"max-length": length}}
+
+    assert api("PUT", "vhosts/@", {"default_queue_type": "quorum"}).status == 204
+    api.create("queues/@/q", DURABLE)
+    api.create("policies/@/p", policy(9))
+    api.create("operator-policies/@/o", policy(3))
+    assert [api("PUT", "policies/@/p", policy(one)).status for one in (5, "x")] == [204, 400]
+
+    assert api.get("vhosts/@")["default_queue_type"] == "quorum"
+    assert api.get("policies/@") == [{**policy(5), "vhost": api.host, "name": "p", "priority": 0}]
+    assert api.get("operator-policies/@/o")["definition"] == {"max-length": 3}
+    columns = "type,policy,operator_policy,effective_policy_definition"
+    expected = dict(zip(columns.split(","), ["quorum", "p", "o", {"max-length": 3}], strict=True))
+    waiting.until(lambda: api.get(f"queues/@/q?columns={columns}") == expected)
+    assert [api("DELETE", "policies/@/p").status for _ in range(2)] == [204, 404]
 
 
 def test_the_location_of_a_binding_ends_with_its_properties_key(api):
@@ -145,6 +165,7 @@ def test_a_virtual_host_with_other_data_than_queues_is_not_deleted(api, admin):
         ("GET", "federation-links", None),
         ("PUT", "topic-permissions/%2F/root", {}),
         ("PUT", "vhost-limits/%2F/max-queues", {"value": 1}),
+        ("PUT", "vhosts/typed", {"default_queue_type": "stream"}),
         ("PUT", "vhosts/traced", {"tracing": True}),
         ("PUT", "queues/%2F/q", {"durable": []}),
         ("PUT", "queues/%2F/q", [1]),
