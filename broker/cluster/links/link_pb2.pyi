@@ -238,6 +238,7 @@ class Attach(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
+    IS_UNLIMITED_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
     CHANNEL_FIELD_NUMBER: _builtins.int
     PREFETCH_FIELD_NUMBER: _builtins.int
@@ -248,6 +249,8 @@ class Attach(_message.Message):
     priority: _builtins.int
     host: _builtins.str
     protocol: _builtins.str
+    is_unlimited: _builtins.bool
+    """The consumer has no prefetch limit."""
     connection: _builtins.str
     """These are only shown to operators.
     Its id in the register of connections.
@@ -264,6 +267,7 @@ class Attach(_message.Message):
         priority: _builtins.int = ...,
         host: _builtins.str = ...,
         protocol: _builtins.str = ...,
+        is_unlimited: _builtins.bool = ...,
         connection: _builtins.str = ...,
         channel: _builtins.int = ...,
         prefetch: _builtins.int = ...,
@@ -271,7 +275,7 @@ class Attach(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "connection", b"connection", "consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "connection", b"connection", "consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "is_unlimited", b"is_unlimited", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "protocol", b"protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -478,6 +482,7 @@ class Delivery(_message.Message):
     PICKED_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     REDELIVERED_FIELD_NUMBER: _builtins.int
+    DELIVERY_COUNT_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     entry_id: _builtins.int
     entry: _builtins.bytes
@@ -485,6 +490,8 @@ class Delivery(_message.Message):
     picked: _builtins.bytes
     epoch: _builtins.int
     redelivered: _builtins.bool
+    delivery_count: _builtins.int
+    """How often consumers have returned the messages."""
     def __init__(
         self,
         *,
@@ -495,10 +502,11 @@ class Delivery(_message.Message):
         picked: _builtins.bytes = ...,
         epoch: _builtins.int = ...,
         redelivered: _builtins.bool = ...,
+        delivery_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "entry_id", b"entry_id", "epoch", b"epoch", "ledger_id", b"ledger_id", "picked", b"picked", "redelivered", b"redelivered", "skip", b"skip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delivery_count", b"delivery_count", "entry", b"entry", "entry_id", b"entry_id", "epoch", b"epoch", "ledger_id", b"ledger_id", "picked", b"picked", "redelivered", b"redelivered", "skip", b"skip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

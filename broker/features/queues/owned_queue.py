@@ -34,6 +34,8 @@ RETURN_S: Final = 30.0
 SEAL_S: Final = 10.0
 """How long a queue stays empty or unused for a deletion with that condition."""
 POLL_S: Final = 0.05
+WAITING_TTL_MS: Final = 10_000
+"""Replaces the shortest time to live while a consumer without a prefetch limit is waiting."""
 
 _log = logging.getLogger(__name__)
 
@@ -76,6 +78,7 @@ class OwnedQueue:
         self.linked_sessions = 0
         """How many of the subscription's consumers belong to links."""
         self._consumers: dict[LinkedConsumer, None] = {}
+        self._unlimited: set[LinkedConsumer] = set()
         self._leaving: dict[LinkedConsumer, None] = {}
         """The next single active consumer waits for their messages, to keep the order."""
         self.redelivered_below = host.log.end_ordinal if store.own.has_delivered else 0
@@ -170,6 +173,8 @@ class OwnedQueue:
         base, rules = self.host.policies, queue.rules if is_current else queue.declared
         may_have_exchange = not is_current or rules.dead_letter_exchange is not None
         ttl_ms = 0 if rules.message_ttl is None else max(rules.message_ttl, ZERO_TTL_MS)
+        if ttl_ms == ZERO_TTL_MS and self._unlimited:
+            ttl_ms = WAITING_TTL_MS
         ttls_ms = [1] if queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
         policies = replace(
             base,
@@ -234,6 +239,14 @@ class OwnedQueue:
                 " or consume without the exclusive flag"
             )
         self._consumers[consumer] = self._unused_since_s = None
+        if consumer.attach.is_unlimited:
+            self._unlimited.add(consumer)
+            self.follow_policies()
+
+    async def expire_short_lived(self) -> None:
+        """Expire the messages that a new consumer would otherwise keep by `WAITING_TTL_MS`."""
+        if (ttl_ms := self.rules.message_ttl) is not None and ttl_ms <= ZERO_TTL_MS:
+            await self.subscription.backlog_expiry.run_now()
 
     def remove(self, consumer: LinkedConsumer, *, is_leaving: bool = False) -> None:
         """Stop delivering to a consumer.
@@ -243,6 +256,9 @@ class OwnedQueue:
         """
         self._consumers.pop(consumer, None)
         self._leaving.pop(consumer, None)
+        if consumer in self._unlimited:
+            self._unlimited.remove(consumer)
+            self.follow_policies()
         if is_leaving:
             self._leaving[consumer] = None
         consumer.session.permits = 0

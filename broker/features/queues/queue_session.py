@@ -209,6 +209,7 @@ class QueueSession:
         return self._consumers[number]
 
     async def _attach(self, attach: pb.Attach) -> None:
+        await self._queue.expire_short_lived()
         consumer = await self._open_consumer(attach)
         try:
             self._queue.add(consumer)
@@ -242,6 +243,7 @@ class QueueSession:
                 picked=one.picked,
                 epoch=one.epoch,
                 redelivered=is_old or one.redelivery_count > 0,
+                delivery_count=one.redelivery_count,
             )
             if number != GETTER:
                 self._sent_bytes[number] = self._sent_bytes.get(number, 0) + len(one.entry)

@@ -24,6 +24,7 @@ from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
+from broker.features.queues.routing.deaths import as_published
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.names import (
@@ -511,6 +512,8 @@ class ExchangeRequests:
         publisher: Publisher | None = None,
     ) -> None:
         """Call `on_done` when all queues have the message on disk, or one has refused it."""
+        if "x-death" in message.properties.headers:
+            message = as_published(message)
         self.router.publish(namespace, queues, message, on_done, publisher)
 
     async def publish(self, principal: Principal, namespace: str, message: Message) -> list[Queue]:

@@ -5,6 +5,7 @@ A delivery belongs to the channel, so it outlives its consumer.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
@@ -29,6 +30,8 @@ from metadata.brokers import AMQP
 MAX_CREDIT: Final = 512
 """How many messages may be on their way to one consumer."""
 MAX_CONSUMER_PRIORITY: Final = (1 << 31) - 1
+MIN_CHECK_S, MAX_CHECK_S = 0.05, 5.0
+"""The range of the time between two checks of the consumer timeout."""
 RAISES_PREFETCH: Final = "py-amqp"
 """Celery raises its prefetch limit for each task that it holds back, and expects its running
 consumers to follow. It asks for that with `global` only if the server calls itself RabbitMQ 3.
@@ -48,6 +51,13 @@ class Consumer:
         self.no_ack = no_ack
         self.number = self.unacknowledged = 0
         self.closed = False
+        self.own_timeout_ms: int | None = None
+
+    @property
+    def timeout_ms(self) -> int | None:
+        """How long the consumer may hold a message."""
+        own_ms = self.own_timeout_ms
+        return self.receiver.rules.consumer_timeout if own_ms is None else own_ms
 
     def _room(self) -> int:
         channel, room = self._channel, MAX_CREDIT
@@ -69,6 +79,8 @@ class Consumer:
             return False
         channel = self._channel
         tag = channel.track(held, self, no_ack=self.no_ack)
+        if held.delivery_count:
+            message = _with_delivery_count(message, held)
         fields = self.tag, tag, held.is_redelivered, message.exchange, message.routing_key
         channel.client.send_message(channel.number, message, Method.BASIC_DELIVER, *fields)
         return True
@@ -85,6 +97,20 @@ class Consumer:
 class _Delivery(NamedTuple):
     held: Held
     consumer: Consumer | None
+    sent_s: float
+
+    @property
+    def timeout_ms(self) -> int | None:
+        if self.consumer is not None:
+            return self.consumer.timeout_ms
+        return self.held.receiver.rules.consumer_timeout
+
+
+def _with_delivery_count(message: Message, held: Held) -> Message:
+    if held.receiver.rules.queue_type != "quorum":
+        return message
+    counted = message.properties.with_headers({"x-delivery-count": held.delivery_count})
+    return message._replace(properties=counted)
 
 
 class Consuming:
@@ -113,6 +139,8 @@ class Consuming:
         """Those that may have outcomes of this channel which are not durable yet."""
         self._reply_tag: str | None = None
         self._is_closed = False
+        self._clock = client.broker.clock
+        self._timeouts: asyncio.Task[None] | None = None
 
     def offer(self, consumers: Iterable[Consumer] | None = None) -> None:
         """Update the credit of these consumers, or of all, at their queues' owners."""
@@ -170,12 +198,14 @@ class Consuming:
                 f"limit of consumers reached ({client.limits.max_consumers:,} per channel; setting"
                 " amqp.max_consumers)"
             )
-        priority = decode_table(arguments).get("x-priority", 0)
+        priority = (table := decode_table(arguments)).get("x-priority", 0)
         if type(priority) is not int or abs(priority) > MAX_CONSUMER_PRIORITY:
             raise InvalidArgument(f"invalid argument x-priority: {quoted(priority)}")
         if queue == REPLY_TO:
             queue = await self._declare_reply_queue(tag, no_ack)
         consumer = Consumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
+        if type(timeout_ms := table.get("x-consumer-timeout")) is int and timeout_ms > 0:
+            consumer.own_timeout_ms = timeout_ms
         attach = Attach(
             name=tag,
             exclusive=exclusive,
@@ -186,6 +216,7 @@ class Consuming:
             channel=self.number,
             prefetch=self._prefetch,
             no_ack=no_ack,
+            is_unlimited=no_ack or not (self._prefetch or self.shared_prefetch),
         )
         try:
             async with client.requests.in_time():
@@ -270,6 +301,8 @@ class Consuming:
             found[1].settle(Outcome.UNUSED)
         else:
             message, held = found
+            if held.delivery_count:
+                message = _with_delivery_count(message, held)
             tag = self.track(held, None, no_ack=no_ack)
             fields = tag, held.is_redelivered, message.exchange, message.routing_key, remaining
             self.client.send_message(self.number, message, Method.BASIC_GET_OK, *fields)
@@ -282,11 +315,42 @@ class Consuming:
         if no_ack:
             held.settle(Outcome.ACKNOWLEDGE)
             return self._last_tag
-        self._deliveries[self._last_tag] = _Delivery(held, consumer)
+        self._deliveries[self._last_tag] = _Delivery(held, consumer, self._clock.monotonic_s())
+        self._watch_timeouts()
         if consumer is not None:
             consumer.unacknowledged += 1
             self.unacknowledged += 1
         return self._last_tag
+
+    def _watch_timeouts(self) -> None:
+        if self._timeouts is None and not self._is_closed:
+            self._timeouts = asyncio.create_task(self._check_timeouts(), name="consumer timeouts")
+
+    async def _check_timeouts(self) -> None:
+        """Fail the channel once it has held a message for too long. Its messages then return."""
+        while oldest := next(iter(self._deliveries.values()), None):
+            timeouts_ms = [oldest.timeout_ms, *(x.timeout_ms for x in self.consumers.values())]
+            shortest_ms = min(filter(None, timeouts_ms), default=0)
+            if shortest_ms and (error := self._timed_out(shortest_ms)):
+                self._timeouts = None
+                self.fail(error)
+                return
+            await self._clock.sleep(
+                min(shortest_ms / 4000 or MAX_CHECK_S, MAX_CHECK_S) + MIN_CHECK_S
+            )
+        self._timeouts = None
+
+    def _timed_out(self, shortest_ms: int) -> InvalidArgument | None:
+        now_s = self._clock.monotonic_s()
+        for one in self._deliveries.values():
+            if (age_ms := 1000 * (now_s - one.sent_s)) < shortest_ms:
+                break
+            if (timeout_ms := one.timeout_ms) and age_ms >= timeout_ms:
+                return InvalidArgument(
+                    f"delivery acknowledgement on channel {self.number} timed out after"
+                    f" {timeout_ms:,} ms; acknowledge sooner, or raise the consumer timeout"
+                )
+        return None
 
     async def ack(self, tag: int, multiple: bool) -> None:
         """Acknowledge a delivery. `multiple` includes the earlier ones, or all if `tag` is 0."""
@@ -321,7 +385,7 @@ class Consuming:
 
     def _settle(self, outcomes: Iterable[tuple[int, _Delivery, Kind]]) -> None:
         freed: dict[Consumer, None] = {}
-        for _, (held, consumer), kind in outcomes:
+        for _, (held, consumer, _sent_s), kind in outcomes:
             held.settle(kind)
             if held.receiver not in self._receivers:
                 self._receivers = {one: None for one in self._receivers if one.is_settling}
@@ -351,6 +415,7 @@ class Consuming:
             returned = {tag: delivery for tag, delivery, _ in self.transaction}
             self._deliveries = dict(sorted((self._deliveries | returned).items()))
             self.transaction.clear()
+            self._watch_timeouts()
 
     # --- closing
 
@@ -364,6 +429,8 @@ class Consuming:
     def close(self) -> None:
         """Remove the consumers and requeue all unacknowledged messages, without waiting."""
         self._is_closed = True
+        if self._timeouts is not None:
+            self._timeouts.cancel()
         for tag in [*self.consumers]:
             if (consumer := self._remove(tag)) is not None:
                 consumer.receiver.drop(consumer.number, is_leaving=True)

@@ -36,7 +36,7 @@ class QueueLink(Link):
         self._queue = queue
         self._current_policies = current_policies
         self.appender = Appender(self, queue)
-        self.receiver = Receiver(self, queue)
+        self.receiver = Receiver(self, queue.name, lambda: self.queue)
         self._find_owner = find_owner
         self._on_missing = on_missing
         self._open = Open(

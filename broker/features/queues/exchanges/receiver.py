@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,7 +23,7 @@ from broker.cluster.links.link import Link
 from broker.features.queues.exchanges.appender import QueueDeleted
 from broker.features.queues.queue_session import GETTER
 from broker.features.queues.routing.message import Message, message_at
-from broker.features.queues.routing.values import Queue
+from broker.features.queues.routing.values import Queue, QueueRules
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError
 
@@ -44,6 +45,8 @@ class Held:
     entry: _Entry
     index: int
     is_redelivered: bool
+    delivery_count: int = 0
+    """How often consumers have returned the message."""
 
     def settle(self, kind: Kind) -> None:
         """Report the message's outcome to the queue's owner. Only the first call counts."""
@@ -78,9 +81,10 @@ class _Consumer:
 class Receiver:
     """The consuming side of a link to a queue. It exchanges credit and outcomes for messages."""
 
-    def __init__(self, link: Link, queue: Queue) -> None:
+    def __init__(self, link: Link, name: str, current_queue: Callable[[], Queue]) -> None:
         self._link = link
-        self._queue = queue
+        self._current_queue = current_queue
+        self._name = name
         self._consumers: dict[int, _Consumer] = {}
         self._last_consumer = GETTER
         self._held: dict[tuple[_Entry, int], Held] = {}
@@ -90,6 +94,11 @@ class Receiver:
         self._settling = 0
         self._getting = asyncio.Lock()
         self._got: list[tuple[Message, Held]] | None = None
+
+    @property
+    def rules(self) -> QueueRules:
+        """The queue's rules, with the latest policies that this broker knows."""
+        return self._current_queue().rules
 
     @property
     def is_busy(self) -> bool:
@@ -234,7 +243,7 @@ class Receiver:
             try:
                 messages = self._messages(delivery)
             except MagnetarError as error:
-                _log.error("queue %r: cannot read entry %s: %s", self._queue.name, entry[:2], error)
+                _log.error("queue %r: cannot read entry %s: %s", self._name, entry[:2], error)
                 self.drop(number)
                 if consumer is not None:
                     consumer.sink.cancelled(InvalidArgument(f"a message is damaged: {error}"))
@@ -246,7 +255,9 @@ class Receiver:
                 if (known := self._held.get((entry, index))) is not None:
                     known.consumer = number
                     continue
-                held = Held(self, number, entry, index, delivery.redelivered)
+                held = Held(
+                    self, number, entry, index, delivery.redelivered, delivery.delivery_count
+                )
                 self._held[entry, index] = held
                 if number == GETTER and self._got is not None:
                     self._got.append((message, held))
@@ -261,7 +272,7 @@ class Receiver:
         view = EntryView(parse_prefix(delivery.entry)[1])
         picked, skip = (int.from_bytes(one, "little") for one in (delivery.picked, delivery.skip))
         return [
-            (index, message_at(view, at, self._queue.name))
+            (index, message_at(view, at, self._name))
             for at, index in enumerate(indexes_of(picked) if picked else range(view.count))
             if not skip >> index & 1
         ]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import closing, suppress
@@ -10,15 +11,16 @@ from functools import partial
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
 from broker.features.queues.context import RoutingCounters
-from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
+from broker.features.queues.exchanges.appender import Publisher, QueueDeleted, QueueFull
 from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
+from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
-from broker.topic.on_done import OnDone
+from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
 
@@ -34,6 +36,7 @@ class Router:
         self._followers: dict[str, Follower] = {}
         self._links: dict[tuple[str, str, int], QueueLink] = {}
         self._is_closed = False
+        self._dead_lettering: set[asyncio.Task[None]] = set()
         self.counters = RoutingCounters()
         self._pending = ByteBudget(context.limits.pending_bytes)
         """Counts the messages that wait for their queues, once per message."""
@@ -41,6 +44,8 @@ class Router:
     def close(self) -> None:
         """End all links. Later requests fail with AlreadyClosed."""
         self._is_closed = True
+        for task in self._dead_lettering:
+            task.cancel()
         for link in (*self._links.values(), *self._followers.values()):
             link.close()
 
@@ -110,10 +115,13 @@ class Router:
         message: Message,
         on_done: OnDone,
         publisher: Publisher | None = None,
+        *,
+        is_retried: bool = False,
     ) -> None:
         """Send a message to one or more queues. Once all have responded, call `on_done`.
 
         It gets the first error, or None. A queue that was deleted meanwhile causes no error.
+        `reject-publish-dlx` makes a refused message a dead letter, unless it `is_retried`.
         """
         size_bytes, missing = message.size_bytes, len(queues)
         tenant, names = _accounts(namespace, queues)
@@ -129,6 +137,15 @@ class Router:
                 self.counters.refused += failure is not None
                 on_done(failure)
 
+        def appended(queue: Queue, name: str, error: MagnetarError | None) -> None:
+            if isinstance(error, QueueFull) and queue.rules.overflow == "reject-publish-dlx":
+                task = asyncio.create_task(self._dead_letter(namespace, queue, visible))
+                self._dead_lettering.add(task)
+                task.add_done_callback(self._dead_lettering.remove)
+                task.add_done_callback(lambda _task: stored(name, error))
+            else:
+                stored(name, error)
+
         visible = message
         if "BCC" in message.properties.headers:
             visible = message._replace(properties=message.properties.with_headers({}, "BCC"))
@@ -138,9 +155,22 @@ class Router:
                 stored(name, AlreadyClosed("the broker is stopping; use another one"))
             else:
                 copy = message if queue.holds_delayed else visible  # it is routed again
-                self.link(namespace, queue).appender.add(
-                    copy, size_bytes, partial(stored, name), publisher
-                )
+                report = partial(stored, name) if is_retried else partial(appended, queue, name)
+                self.link(namespace, queue).appender.add(copy, size_bytes, report, publisher)
+
+    async def _dead_letter(self, namespace: str, queue: Queue, message: Message) -> None:
+        """Publish a message that a full queue has refused. As it is not confirmed, try once."""
+        exchange, key = queue.rules.dead_letter_exchange, queue.rules.dead_letter_routing_key
+        targets = []
+        with suppress(MagnetarError):
+            if exchange is not None:
+                now_ms = self._context.clock.wall_ms()
+                letter = dead_letter(message, queue.name, Reason.MAX_LENGTH, now_ms, exchange, key)
+                routed = (await self.topology(namespace)).route(exchange, letter)
+                targets = [one for one in routed if not is_cycle(letter, one.name)]
+            self.counters.dead_lettered += bool(targets)
+            if targets:
+                await done(partial(self.publish, namespace, targets, letter))
 
     # --- `Owners`, for the queues and coordinators of this broker
 
@@ -158,8 +188,8 @@ class Router:
         self.follower(namespace).touch()
 
     def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None:
-        """Like `publish`, for one queue."""
-        self.publish(namespace, [queue], message, on_done)
+        """Like `publish`, for one queue and a message that the caller sends until it is stored."""
+        self.publish(namespace, [queue], message, on_done, is_retried=True)
 
     def _new_link(self, namespace: str, queue: Queue, *, create: bool = False) -> QueueLink:
         """Return a link that does not call the coordinator, which is waiting for it."""

@@ -38,25 +38,34 @@ def dead_letter(
     }
     if (expiration := fields.pop(Property.EXPIRATION, None)) is not None:
         death["original-expiration"] = expiration.decode()
-    others = []
-    for one in _deaths(message):
+    others, published = [], message.published_deaths
+    for from_end, one in enumerate(reversed(_deaths(message))):
         if (one.get("queue"), one.get("reason")) != (queue, reason):
             others.append(one)
-        elif isinstance(count := one.get("count"), int):
+            continue
+        published -= from_end < message.published_deaths
+        if isinstance(count := one.get("count"), int):
             death = one | {"count": min(count + 1, 1 << 62)}
-    changed: dict[str, Any] = {"x-death": [death, *others]}
+    changed: dict[str, Any] = {"x-death": [death, *reversed(others)]}
     for which in ("last",) if "x-first-death-queue" in headers else ("first", "last"):
         changed[f"x-{which}-death-exchange"] = message.exchange
         changed[f"x-{which}-death-queue"] = queue
         changed[f"x-{which}-death-reason"] = reason.value
     removed = () if key is None else ("CC",)
     properties = parse_properties(join_properties(fields)).with_headers(changed, *removed)
-    return Message(exchange, message.routing_key if key is None else key, properties, message.body)
+    key = message.routing_key if key is None else key
+    return Message(exchange, key, properties, message.body, published)
+
+
+def as_published(message: Message) -> Message:
+    """Note that a message's header `x-death` comes from its publisher, and so shows no cycle."""
+    return message._replace(published_deaths=len(_deaths(message)))
 
 
 def is_cycle(letter: Message, target: str) -> bool:
     """Return whether a dead letter was in this queue, and no consumer has rejected it since."""
-    for one in _deaths(letter):
+    deaths = _deaths(letter)
+    for one in deaths[: max(len(deaths) - letter.published_deaths, 1)]:
         if one.get("reason") in (Reason.REJECTED, Reason.DELIVERY_LIMIT):
             return False
         if one.get("queue") == target:

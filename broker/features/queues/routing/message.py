@@ -33,6 +33,8 @@ ZERO_TTL_MS: Final = 100
 """The shortest time to live. A message must be durable before a waiting consumer can get it."""
 OVERHEAD_BYTES: Final = 64
 MAX_CACHED_BYTES: Final = 256
+PUBLISHED_DEATHS: Final = "x-magnetar-published-deaths"
+"""The text property that stores `Message.published_deaths`. It is no header."""
 _ENVELOPE: Final = bytes([WireProtocol.AMQP])
 
 
@@ -129,6 +131,7 @@ def _parse(encoded: bytes) -> Properties:
             )
         ttl_ms = max(int(expiration), ZERO_TTL_MS)
     texts = {name: text for name, one in headers.items() if (text := _text(one)) is not None}
+    texts.pop(PUBLISHED_DEATHS, None)
     timestamp_ms = int.from_bytes(fields.get(Property.TIMESTAMP, b""), "big") * 1000
     return Properties(
         encoded,
@@ -176,11 +179,15 @@ class Message(NamedTuple):
     routing_key: str
     properties: Properties
     body: bytes
+    published_deaths: int = 0
+    """How many of the last entries of `x-death` came from the publisher."""
 
     @property
     def size_bytes(self) -> int:
         """An upper bound of the size that the message adds to a batch."""
         names = 4 * len(self.exchange) + 8 * len(self.routing_key)
+        if self.published_deaths:
+            names += OVERHEAD_BYTES
         return len(self.body) + self.properties.size_bytes + names + OVERHEAD_BYTES
 
     @property
@@ -215,7 +222,10 @@ def encode_messages(
         deliver_at_ms=deliver_at_ms,
         expires_after_ms=None if deliver_at_ms else [one.ttl_ms for one in properties],
         partition_keys=[(one.routing_key or None) if one.exchange else None for one in messages],
-        properties=[one.texts or None for one in properties],
+        properties=[
+            _with_deaths(one) if one.published_deaths else one.properties.texts or None
+            for one in messages
+        ],
         priorities=[min(one.priority, max_priority) for one in properties],
         envelopes=[
             _ENVELOPE + address(one.exchange, one.routing_key) + one.properties.encoded
@@ -226,6 +236,10 @@ def encode_messages(
     return encode_batch(
         producer_name, first_sequence_id, bodies, publish_time_ms=now_ms, columns=columns
     )
+
+
+def _with_deaths(message: Message) -> dict[str, str]:
+    return message.properties.texts | {PUBLISHED_DEATHS: str(message.published_deaths)}
 
 
 @lru_cache(1024)
@@ -246,7 +260,11 @@ def message_at(view: EntryView, index: int, queue: str, *, is_routed: bool = Fal
             exchange, key = envelope[1:key_at].decode(), envelope[key_at + 1 : end].decode()
         except (IndexError, UnicodeDecodeError):
             raise InvalidFrame("invalid message: its envelope is malformed") from None
-        return Message(exchange, key, parse_properties(envelope[end:]), view.payload(index))
+        properties, deaths = parse_properties(envelope[end:]), 0
+        if is_routed and "x-death" in properties.headers:
+            with suppress(ValueError):
+                deaths = int(view.properties(index).get(PUBLISHED_DEATHS, 0))
+        return Message(exchange, key, properties, view.payload(index), deaths)
     headers = {name: text for name, text in view.properties(index).items() if _is_short(name)}
     if (tag := view.tag(index)) is not None:
         headers[TAG_PROPERTY] = tag
