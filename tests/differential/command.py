@@ -1,7 +1,7 @@
 """Compare Magnetar with another system, on random steps.
 
     python -m tests.differential kafka --minutes 20
-    python -m tests.differential kafka --seed 17 --seeds 1
+    python -m tests.differential rabbitmq --seed 17 --seeds 1
     python -m tests.differential kafka --record tests/differential/kafka/recorded/*.jsonl
     python -m tests.differential kafka --mutants
 
@@ -19,17 +19,18 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from tests.differential import recordings
 from tests.differential.differences import Difference, accepted_in, differences, unlisted
 from tests.differential.kafka.subject import KAFKA
+from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
 from tests.differential.subject import WAITING, Observation, Server, Step, Subject
 from tests.sim.mutants import ROOT, copy_tree, plant
 
-SUBJECTS = {one.name: one for one in (KAFKA,)}
+SUBJECTS = {one.name: one for one in (KAFKA, RABBITMQ)}
 FINDINGS = ROOT / "build" / "differential"
 
 
@@ -49,8 +50,16 @@ class Comparison:
 
     async def compare(self, steps: Sequence[Step]) -> tuple[list[Observation], list[Difference]]:
         """Return the reference's observations, and all differences from them."""
-        servers = self.reference, self.magnetar
-        expected, found = await asyncio.gather(*(self.subject.run(x, steps) for x in servers))
+        run = self.subject.run
+        if not self.subject.needs_hints:
+            servers = self.reference, self.magnetar
+            expected, found = await asyncio.gather(*(run(one, steps) for one in servers))
+            return expected, differences(steps, expected, found)
+        expected = await run(self.reference, steps)
+        found = await run(replace(self.magnetar, hints=expected), steps)
+        if unlisted(differences(steps, expected, found), self.accepted):
+            # The reference had no hints, and may have been observed too early.
+            expected = await run(replace(self.reference, hints=found), steps)
         return expected, differences(steps, expected, found)
 
     async def try_seed(self, seed: int) -> Difference | None:
@@ -113,7 +122,7 @@ async def _run_seeds(comparison: Comparison, options: argparse.Namespace) -> boo
     for title, count in comparison.accepted_counts.most_common():
         print(f"{count:6} seeds showed the accepted difference: {title}")
     print(
-        "{seeds} seeds with {steps} steps, of which {waited} waited for retention;"
+        "{seeds} seeds with {steps} steps, of which {waited} waited for retention or a timer;"
         " {failed} failed".format_map(comparison.counts)
     )
     return not comparison.counts["failed"]

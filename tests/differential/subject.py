@@ -33,6 +33,9 @@ class Server:
     now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
     let_pass: Callable[[float], Awaitable[None]] = asyncio.sleep
     """Returns when the server's clock has advanced by this many seconds."""
+    http_port: int = 0
+    hints: Sequence[Observation] = ()
+    """What the other server showed in the same steps. See `Subject.needs_hints`."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +50,12 @@ class Subject:
     """Runs Magnetar with its data in a folder, from a source tree."""
     steps_of: Callable[[int], list[Step]]
     waits: Callable[[Step], bool]
-    """Returns whether a step waits for retention."""
+    """Returns whether a step waits for retention, or another timer."""
     run: Callable[[Server, Sequence[Step]], Awaitable[list[Observation]]]
     """Runs steps under names of their own, so that several runs can share a server."""
     mutants: Sequence[Mutant]
+    needs_hints: bool = False
+    """Whether a client cannot tell when all effects of a step have arrived.
+
+    A run then waits longer for as long as it sees something else than the other server showed.
+    """

@@ -1,4 +1,4 @@
-"""One Kafka node and a standalone Magnetar, both with logins, ACLs and short timers."""
+"""One Kafka node with logins, ACLs and short timers."""
 
 from __future__ import annotations
 
@@ -8,14 +8,11 @@ from pathlib import Path
 
 from bench.peers.servers import kafka, run_tool, start_server, wait_for_port, write_properties
 from bench.peers.servers.java import java
-from demo.cluster import READY, magnetar
 from demo.ports import LOOPBACK, free_port
 from magnetar.runtime.network import Address
-from tests.broker.access.guarded import KEY, SECRET
+from tests.differential.standalone import SUPERUSER
 from tests.differential.subject import Server
 
-SUPERUSER = "root"
-TOKEN = f"token:{KEY.sign({'sub': SUPERUSER})}"
 SECURITY = "org.apache.kafka.common.security"
 SHORT_TIMERS = {
     "controller.quorum.append.linger.ms": 1,
@@ -85,26 +82,3 @@ def running_kafka(folder: Path) -> Iterator[Server]:
         child = start_server(stack, folder / "kafka.log", [*command, "kafka.Kafka", settings])
         wait_for_port(child, port)
         yield Server(Address(LOOPBACK, port), SUPERUSER, "sesame", is_reference=True)
-
-
-@contextmanager
-def running_magnetar(folder: Path, tree: Path) -> Iterator[Server]:
-    folder.mkdir()
-    port = free_port()
-    command = magnetar(
-        *("standalone", f"--data={folder}/data", "--port=0", "--http-port=0"),
-        *(f"--kafka-port={port}", "--access-control=enforce", "--token-key=env:CLUSTER_KEY"),
-        f"--superuser={SUPERUSER}",
-        "--set=groups.initial_rebalance_delay_s=0",
-        "--set=maintenance_interval_s=1",
-    )
-    # Without PYTHONSAFEPATH, the packages of the working directory would come first.
-    variables = {
-        "PYTHONPATH": f"{tree}:{tree}/client",
-        "PYTHONSAFEPATH": "1",
-        "CLUSTER_KEY": SECRET,
-    }
-    with ExitStack() as stack:
-        child = start_server(stack, folder / "magnetar.log", command, variables)
-        child.wait_until_ready(READY, 120)
-        yield Server(Address(LOOPBACK, port), SUPERUSER, TOKEN)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 from broker.protocols.kafka.messages import cluster as cluster_messages
 from broker.protocols.kafka.messages.topics import DeleteTopicsRequest
 from tests.differential.kafka.mutants import MUTANTS
-from tests.differential.kafka.servers import running_kafka, running_magnetar
+from tests.differential.kafka.servers import running_kafka
 from tests.differential.kafka.session import USER, Session
 from tests.differential.kafka.steps import (  # noqa: F401 (they register their actions)
     access,
@@ -28,6 +29,7 @@ from tests.differential.kafka.steps import (  # noqa: F401 (they register their 
     transactions,
 )
 from tests.differential.kafka.steps.registry import ACTIONS, TOPICS, Chance, step_of
+from tests.differential.standalone import running_magnetar
 from tests.differential.subject import Observation, Server, Step, Subject
 
 STEPS = 50
@@ -35,12 +37,6 @@ AREAS = sorted({one.area for one in ACTIONS.values()} - {"cleanup"})
 CLEANUP_EVERY = 8
 """One of this many seeds waits for retention or compaction."""
 SUPERUSER_ONLY = {"try_values", "let_transaction_time_out"}
-
-
-def _chosen(chance: Chance, weights: dict[str, float]) -> Step:
-    names = [name for name, one in ACTIONS.items() if one.area in weights]
-    odds = [ACTIONS[name].weight * weights[ACTIONS[name].area] for name in names]
-    return step_of(chance.choices(names, odds)[0], chance)
 
 
 def _producers() -> list[Step]:
@@ -64,7 +60,7 @@ def _cleanup_steps(chance: Chance) -> list[Step]:
         steps.append({"do": "delete_records", "topic": "t0", "offset": chance.randrange(5)})
     if chance.rarely(0.5):
         steps.append({"do": "commit", "group": "g0", "topic": "t0", "offset": 1})
-    steps.append(_chosen(chance, {"cleanup": 1}))
+    steps.append(ACTIONS.any_step(chance, {"cleanup": 1}))
     for name in chance.choices(("produce", "read", "list_offset", "fetch_offsets"), k=8):
         steps.append(step_of(name, chance) | {"topic": "t0"})
     return steps
@@ -82,7 +78,7 @@ def steps_of(seed: int) -> list[Step]:
     ]
     steps += _producers()
     for _ in range(STEPS):
-        step = _chosen(chance, weights)
+        step = ACTIONS.any_step(chance, weights)
         is_limited = weights["access"] == 1 and chance.rarely(0.2 if "acl" in step["do"] else 0.7)
         steps.append(
             step | {"is_limited": True} if is_limited and step["do"] not in SUPERUSER_ONLY else step
@@ -128,7 +124,7 @@ KAFKA = Subject(
     "kafka",
     Path(__file__).parent,
     running_kafka,
-    running_magnetar,
+    partial(running_magnetar, "kafka"),
     steps_of,
     lambda step: ACTIONS[step["do"]].area == "cleanup",
     run,

@@ -10,8 +10,8 @@ from broker.settings import BrokerLimits, GroupLimits
 from tests.broker.access.guarded import SECRET, access
 from tests.differential import recordings
 from tests.differential.differences import accepted_in, differences, unlisted
-from tests.differential.kafka.servers import SUPERUSER, TOKEN
 from tests.differential.kafka.subject import KAFKA
+from tests.differential.standalone import SUPERUSER, TOKEN
 from tests.differential.subject import Server
 from tests.features.embedded_cluster import EmbeddedCluster, Options
 

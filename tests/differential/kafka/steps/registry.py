@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
-
-from tests.differential.subject import Observation, Step
+from tests.differential import actions
 from tests.sim.kafka.wire import API_OF
 
 TOPICS, GROUPS = ("t0", "t1"), ("g0", "g1")
 
 
-class Chance(random.Random):
-    """Chooses usual arguments most of the time."""
-
-    def rarely(self, share: float = 0.12) -> bool:
-        return self.random() < share
-
-    def usually(self, usual: Any, *odd: Any) -> Any:
-        return self.choice(odd) if self.rarely() else usual
+class Chance(actions.Chance):
+    """Chooses topics, partitions, groups and versions."""
 
     def topic(self) -> str:
         return self.choices((*TOPICS, "missing"), (12, 4, 1))[0]
@@ -37,25 +27,5 @@ class Chance(random.Random):
         return versions[-1] if self.rarely(0.5) else self.choice(versions)
 
 
-class Action(NamedTuple):
-    run: Callable[..., Awaitable[Observation]]
-    choose: Callable[[Chance], dict[str, Any]]
-    area: str
-    weight: float
-
-
-ACTIONS: dict[str, Action] = {}
-
-
-def action(choose: Callable[[Chance], dict[str, Any]], weight: float = 1) -> Callable[[Any], Any]:
-    """Register a function of a session and of the chosen arguments. Its module is its area."""
-
-    def register(run: Any) -> Any:
-        ACTIONS[run.__name__] = Action(run, choose, run.__module__.rpartition(".")[2], weight)
-        return run
-
-    return register
-
-
-def step_of(name: str, chance: Chance) -> Step:
-    return {"do": name, **ACTIONS[name].choose(chance)}
+ACTIONS = actions.Actions()
+action, step_of = ACTIONS.add, ACTIONS.step_of

@@ -1,0 +1,11 @@
+"""The differential test beside RabbitMQ.
+
+After each step it compares all that has reached any client, and the depth of each queue.
+
+- `subject`: starts RabbitMQ, chooses the steps of a seed, and runs them.
+- `peer`: one connection, which records what the server sends.
+- `session`: the virtual host and the connections of one run.
+- `steps`: the actions, and the functions that choose their arguments.
+- `mutants`: former faults that the test must find.
+- `accepted.toml`: the differences that we accept. The manual's list is generated from it.
+"""

@@ -1,0 +1,120 @@
+"""Declares, purges and deletes queues."""
+
+from __future__ import annotations
+
+from broker.features.queues.routing.table import encode_table
+from broker.protocols.amqp.methods import Method
+from tests.differential.rabbitmq.session import COUNTER
+from tests.differential.rabbitmq.steps.registry import LONG_MS, QUEUES, action
+
+ODD_ARGUMENTS = {
+    "x-message-ttl": (-1, "5", 1.5, True, 1 << 40),
+    "x-expires": (0, -1, "5"),
+    "x-max-length": (-1, "5", 1.5),
+    "x-max-length-bytes": (-1, "5"),
+    "x-overflow": ("other", 1),
+    "x-max-priority": (-1, 256, "5"),
+    "x-delivery-limit": ("5", 1.5),
+    "x-single-active-consumer": (1, "true"),
+    "x-dead-letter-exchange": (1, True),
+    "x-dead-letter-routing-key": (1, "without an exchange"),
+    "x-dead-letter-strategy": ("at-most-once", "other"),
+    "x-queue-type": ("other", 1),
+    "x-queue-mode": ("lazy", "default", "other"),
+    "x-queue-version": (2, 3),
+    "x-queue-leader-locator": ("balanced", "client-local", "other"),
+    "x-quorum-initial-group-size": (1, 3, -1),
+    "x-consumer-timeout": (LONG_MS, "5"),
+    "x-unknown": (1,),
+}
+
+
+def some_rules(chance, queue, share=0.3):
+    """Return rules by their names in a policy. Dead letters go to the next queue, or loop."""
+    rules = {}
+    if chance.rarely(2 * share):
+        following = QUEUES[(QUEUES.index(queue) + 1) % len(QUEUES)] if queue in QUEUES else "q0"
+        rules["dead-letter-exchange"] = chance.usually("", "e1", "missing")
+        if not rules["dead-letter-exchange"] or chance.rarely(0.5):
+            rules["dead-letter-routing-key"] = chance.usually(following, queue, "q0")
+    if chance.rarely(share):
+        rules["max-length"] = chance.choice((0, 1, 2, 3, 5))
+    elif chance.rarely(share / 2):
+        rules["max-length-bytes"] = chance.choice((3, 8, 10, 20))
+    if chance.rarely(share):
+        rules["overflow"] = chance.choice(("drop-head", "reject-publish", "reject-publish-dlx"))
+    if chance.rarely(2 * share if chance.has_timers else share / 3):
+        rules["message-ttl"] = chance.time_ms()
+    if chance.rarely(share / 3):
+        rules["expires"] = LONG_MS
+    if chance.queue_type == "quorum" and chance.rarely(2 * share):
+        rules["delivery-limit"] = chance.choice((0, 1, 2, 3))
+    return rules
+
+
+def some_declaration(chance, queue=None):
+    queue = queue or chance.choice(QUEUES)
+    arguments = {f"x-{name}": one for name, one in some_rules(chance, queue).items()}
+    if chance.rarely(0.5):
+        arguments["x-queue-type"] = chance.queue_type
+    if chance.rarely(0.15):
+        arguments["x-single-active-consumer"] = chance.usually(True, False)
+    chosen = {"queue": queue, "arguments": arguments}
+    if chance.queue_type == "classic":
+        if chance.rarely(0.15):
+            arguments["x-max-priority"] = chance.choice((1, 5, 10))
+        if chance.rarely():
+            chosen |= {"exclusive": True, "by": chance.worker()}
+        if chance.rarely():
+            chosen |= {"auto_delete": True, "durable": chance.rarely(0.5)}
+    return chosen
+
+
+@action(some_declaration, 2)
+async def declare_queue(
+    session, queue, arguments=None, durable=True, exclusive=False, auto_delete=False, by="admin"
+):
+    peer, flags = await session.peer(by), (False, durable, exclusive, auto_delete, False)
+    found = await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, encode_table(arguments or {}))
+    session.queues[queue] = by if exclusive else COUNTER
+    return found[1:]
+
+
+def _odd_argument(chance):
+    name = chance.choice([*ODD_ARGUMENTS])
+    return {"name": name, "value": chance.choice(ODD_ARGUMENTS[name])}
+
+
+@action(_odd_argument)
+async def try_argument(session, name, value):
+    """Declare a queue with the argument, and again without it."""
+    await declare_queue(session, "trial", {name: value})
+    try:
+        return await declare_queue(session, "trial")
+    finally:
+        await delete_queue(session, "trial")
+
+
+@action(lambda chance: {"queue": chance.queue(), "by": chance.worker()})
+async def find_queue(session, queue, by):
+    peer, flags = await session.peer(by), (True, False, False, False, False)
+    return (await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, b""))[1:]
+
+
+@action(lambda chance: {"queue": chance.queue()})
+async def purge(session, queue):
+    return await (await session.peer("admin")).call(Method.QUEUE_PURGE, 0, queue, False)
+
+
+def _deletion(chance):
+    return {
+        "queue": chance.queue(),
+        "if_unused": chance.rarely(0.3),
+        "if_empty": chance.rarely(0.3),
+    }
+
+
+@action(_deletion, 0.6)
+async def delete_queue(session, queue, if_unused=False, if_empty=False):
+    peer = await session.peer("admin")
+    return await peer.call(Method.QUEUE_DELETE, 0, queue, if_unused, if_empty, False)

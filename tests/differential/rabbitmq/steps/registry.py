@@ -1,0 +1,43 @@
+"""Lists the actions, and has what their choices share."""
+
+from __future__ import annotations
+
+from tests.differential import actions
+
+QUEUES, EXCHANGES, WORKERS = ("q0", "q1", "q2"), ("e0", "e1"), ("w0", "w1", "w2")
+KEYS = ("a", "a.b", "b.a.c", "", "q1")
+SHORT_MS, LONG_MS = 300, 3_600_000
+
+
+class Chance(actions.Chance):
+    """The choices of one seed."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.has_timers = False
+        """Whether times may be short. Each step then waits until they have passed."""
+        self.queue_type = self.choice(("classic", "classic", "quorum"))
+        self._messages = 0
+
+    def queue(self) -> str:
+        return self.choices((*QUEUES, "missing"), (24, 10, 5, 1))[0]
+
+    def exchange(self) -> str:
+        return self.choices((*EXCHANGES, "amq.topic", "missing"), (16, 8, 3, 1))[0]
+
+    def worker(self) -> str:
+        return self.choices(WORKERS, (4, 3, 2))[0]
+
+    def key(self) -> str:
+        return self.choice(KEYS)
+
+    def time_ms(self) -> int:
+        return self.choice((SHORT_MS, SHORT_MS, LONG_MS)) if self.has_timers else LONG_MS
+
+    def bodies(self, count: int) -> list[str]:
+        self._messages += count
+        return [f"m{number:03}" for number in range(self._messages - count, self._messages)]
+
+
+ACTIONS = actions.Actions()
+action = ACTIONS.add
