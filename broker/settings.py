@@ -850,7 +850,8 @@ class BrokerLimits:
         MIB,
         TIB,
         "Maximum bytes of messages in all non-persistent topics. Above it, the oldest messages"
-        " are dropped, starting with the least active topic of the tenant that uses the most.",
+        " are dropped, starting with the least active topic of the tenant that uses the most."
+        " Temporary queues spill to the bookies instead.",
         at_least="memory_topic_bytes",
         section="Non-persistent topics",
     )
@@ -859,7 +860,7 @@ class BrokerLimits:
         64 * KIB,
         TIB,
         "Maximum bytes of messages in one non-persistent topic. Above it, the topic's oldest"
-        " messages are dropped.",
+        " messages are dropped. A temporary queue spills to the bookies instead.",
         at_least="memory_segment_bytes",
     )
     memory_tail_bytes: int = setting(

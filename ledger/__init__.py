@@ -42,7 +42,8 @@ The logs of a topic:
 - ``state_log``: stores the topic's state, such as consumers' acknowledgements
 - ``schedule_log``, ``schedule_runs``: store the delayed messages
 - ``compacted_store``: stores the compacted messages
-- ``run_writer``: writes a ledger of sorted delayed messages, or of compacted ones
+- ``spill_store``: stores what does not fit into the memory of a temporary queue
+- ``run_writer``: writes a ledger of sorted delayed messages, or of compacted or spilled ones
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
 - ``warm_start``: prepares a broker to take over a topic quickly
 

@@ -30,6 +30,7 @@ Repositories:
 - `schemas`: the schema history of each topic or other subject
 - `schema_ids`: the schema ids of Confluent's API
 - `scheduled_topics`: the topics that have delayed messages
+- `spilled_ledgers`: the ledgers of queues in memory
 - `topic_generations`: notifies watchers when topics are created or deleted
 - `tenants`: tenants, namespaces and policies
 - `revoked_tokens`: the ids of revoked access tokens

@@ -103,6 +103,8 @@ CONVERTED_GROUPS: Final = 13
 """The format version from which a consumer group can have members of both protocols."""
 LARGE_MESSAGES: Final = 13
 """The format version from which topics accept messages of more than 8 MiB."""
+SPILLED_LEDGERS: Final = 13
+"""The format version from which queues in memory spill to ledgers that no topic lists."""
 SHARE_GROUPS: Final = 13
 """The format version that adds the records of Kafka's share groups."""
 REPLICATED_GROUPS: Final = 13

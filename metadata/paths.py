@@ -29,6 +29,7 @@
     /deleted-shared/NAME                        the same for a deleted tenant or namespace
     /generations/TENANT/NAMESPACE               rewritten when topics are created or deleted
     /scheduled/BB/LEDGER-TOPIC                  a ledger with a topic's delayed messages
+    /spilled/INCARNATION/LEDGER                 a ledger with messages of a queue in memory
     /ledgers/next                               the next free ledger id
     /ledgers/restored                           when the metadata was restored from a backup
     /ledgers/unclaimed/LEDGER                   a ledger whose record was lost in that restore
@@ -71,6 +72,7 @@ ZOOKEEPER_OWN: Final = "/zookeeper"
 LEDGER_PAGES: Final = "/pages"
 OPERATIONS: Final = "/operations"
 SCHEDULED: Final = "/scheduled"
+SPILLED: Final = "/spilled"
 NEXT_LEDGER: Final = "/ledgers/next"
 RESTORATIONS: Final = "/ledgers/restored"
 UNCLAIMED_LEDGERS: Final = "/ledgers/unclaimed"
@@ -358,3 +360,11 @@ def replication_lag(broker_id: BrokerId) -> str:
 
 def tenant_usage(broker_id: BrokerId) -> str:
     return f"{TENANT_USAGE}/{encode_name(broker_id)}"
+
+
+def spilled_by(incarnation: str) -> str:
+    return f"{SPILLED}/{encode_name(incarnation)}"
+
+
+def spilled_ledger(incarnation: str, ledger_id: LedgerId) -> str:
+    return f"{spilled_by(incarnation)}/{ledger_id}"

@@ -81,6 +81,7 @@ from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.schedule.memory import ScheduleMemory
 from broker.topic.topic import Topic
+from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
 from metadata.deletion_marks import DeletionMarks
@@ -213,6 +214,7 @@ class BrokerParts:
             limits,
             lambda: store.session_timeout_s,
         )
+        self.spill_store = SpillStore(store, context.ledgers)
         self.memory_topics = MemoryTopics(
             me,
             MemoryOwnership(me, directory, placement, probe, clock, limits),
@@ -223,6 +225,7 @@ class BrokerParts:
             limits,
             self.counters,
             self._factory.create,
+            self.spill_store,
         )
         self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me)
         self._arrivals = Arrivals(

@@ -61,6 +61,7 @@ class BrokerRunner:
         self.spawn(parts.replication_scanner.run(), "replication scanner")
         self.spawn(parts.topic_scanner.run(finish_partitioned), "topic scanner")
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
+        self.spawn(parts.spill_store.run(), "spilled ledgers")
         self.spawn(parts.offset_mirror.run(), "offset mirror")
         if sharing is not None:
             self.spawn(sharing.run(self._has_lowest_id), "sharing")
@@ -108,6 +109,8 @@ class BrokerRunner:
         self._cancel_watches()
         unregistering = parts.membership.brokers.unregister(self._context.settings.broker_id)
         await unregister_on_stop(store, unregistering)
+        if parts.spill_store.has_spilled:
+            await run_while_reachable(store, self._delete_spilled())
         await parts.directory.stop()
 
     def crash(self) -> None:
@@ -130,6 +133,10 @@ class BrokerRunner:
             _log.warning("a topic did not close cleanly: %s", error)
         await parts.deletion.stop()
         await asyncio.gather(*map(parts.claims.release, owned))
+
+    async def _delete_spilled(self) -> None:
+        if not await self._parts.spill_store.clean_up():
+            _log.warning("leaving the spilled ledgers for the next broker to delete")
 
     def _cancel_watches(self) -> None:
         for cancel in self._cancels:
@@ -169,3 +176,4 @@ class BrokerRunner:
         parts.membership.check_registration(parts.directory.get(self._context.settings.broker_id))
         parts.schedule_scanner.scan_soon()
         parts.takeovers.brokers_changed()
+        parts.spill_store.brokers_changed()

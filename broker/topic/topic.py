@@ -310,6 +310,11 @@ class Topic:
     def has_memory_for(self, size_bytes: int) -> bool:
         return self.memory is None or self.memory.make_room(size_bytes)
 
+    async def spill(self, size_bytes: int) -> MagnetarError | None:
+        """Try to free memory for a batch that does not fit. Return the error if a limit bars it."""
+        assert self.memory is not None
+        return self.tenant_quota.refusal() or await self.memory.spill(size_bytes)
+
     def may_send_dead_letters(self, producer_name: str) -> bool:
         return is_forwarding(producer_name)
 
@@ -758,7 +763,7 @@ class Topic:
         """Return the size of the stored and pending messages that the topic's record omits."""
         managed = self.log.managed
         if not managed.persistent:
-            return 0
+            return 0 if self.memory is None else self.memory.spilled_bytes
         in_log = sum(managed.bytes_of(one) for one in managed.record.ledgers if not one.size_bytes)
         return in_log + managed.schedule.size_bytes + self.publishing.pending_bytes
 

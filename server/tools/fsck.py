@@ -25,6 +25,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import LedgerId
 from metadata import paths
+from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore, child_names
 from metadata.topics import TopicRecord, TopicRepository
 from server.tools.orphans import Orphans
@@ -75,7 +76,8 @@ async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = Fals
                 findings.append(Finding(ledger_id, f"it also belongs to {first}", topic.name))
             if ledger_id not in listed and await _is_missing(parts, topic.name, ledger_id):
                 findings.append(Finding(ledger_id, "its record does not exist", topic.name))
-    for ledger_id in sorted(listed - owners.keys()):
+    spilled = await SpilledLedgers(parts.store).all()
+    for ledger_id in sorted(listed - owners.keys() - spilled):
         if why := await orphans.settle(ledger_id):
             findings.append(Finding(ledger_id, f"no topic uses it; {why}"))
     report = await count_copies(parts, ledger_ids, repair=repair)

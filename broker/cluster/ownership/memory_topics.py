@@ -2,8 +2,8 @@
 
     lookup ─▶ MemoryOwnership ─ here ─▶ TopicRegistry ─▶ a Topic over a MemoryLog
 
-Nothing is written to the metadata or to bookies. Messages, subscriptions and sequence ids live in
-this broker's memory. They are lost when the topic moves, when it is no longer used, when its
+Messages, subscriptions and sequence ids live in this broker's memory, except for the messages that
+a queue has spilled. They are lost when the topic moves, when it is no longer used, when its
 namespace is deleted, or when the broker stops.
 """
 
@@ -26,6 +26,7 @@ from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.retention.memory_keeper import MemoryBudget, MemoryKeeper
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
+from ledger.spill_store import SpillStore
 from magnetar.errors import MetadataError, NotOwner, TopicNotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -62,6 +63,7 @@ class MemoryTopics:
         limits: BrokerLimits,
         counters: TopicCounters,
         make: MakeTopic,
+        spill_store: SpillStore,
     ) -> None:
         self._me = me
         self._ownership = ownership
@@ -73,7 +75,7 @@ class MemoryTopics:
         self._cache = TailCache(limits.memory_tail_bytes)
         self._counters = counters
         self._make = make
-        self.budget = MemoryBudget(limits.memory_bytes)
+        self.budget = MemoryBudget(limits.memory_bytes, spill_store, clock)
 
     async def lookup(
         self, name: TopicName, unreachable_address: str, *, create: bool

@@ -45,6 +45,8 @@ class QueueHost(Protocol):
 
     def has_memory_for(self, size_bytes: int) -> bool: ...
 
+    async def spill(self, size_bytes: int) -> MagnetarError | None: ...
+
     async def open_consumer(
         self,
         request: OpenConsumer,

@@ -24,7 +24,6 @@ from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
 from magnetar.entry import EntryView, Formats, parse_prefix, select
 from magnetar.errors import (
-    BacklogQuotaExceeded,
     ConnectionFailed,
     InvalidArgument,
     MagnetarError,
@@ -171,17 +170,16 @@ class QueueSession:
 
     async def _store(self, producer: OwnProducer, batch: bytes) -> MagnetarError | None:
         host = self._queue.host
-        while producer.session.congested or self._queue.is_sealed:
-            await producer.session.ready()
-            await self._queue.until_unsealed()
-        if host.standby:
-            return InvalidArgument(f"{host.name}: {host.standby}")
-        if not host.has_memory_for(len(batch)):
-            return BacklogQuotaExceeded(
-                f"{host.name} is full (settings memory_topic_bytes and memory_bytes); consume it"
-                " faster, or use a durable queue"
-            )
-        return await producer.store(batch)
+        while True:
+            while producer.session.congested or self._queue.is_sealed:
+                await producer.session.ready()
+                await self._queue.until_unsealed()
+            if host.standby:
+                return InvalidArgument(f"{host.name}: {host.standby}")
+            if host.has_memory_for(len(batch)):
+                return await producer.store(batch)
+            if (refusal := await host.spill(len(batch))) is not None:
+                return refusal
 
     # --- consuming
 

@@ -48,8 +48,8 @@ WHOLE_BYTES = 4_096
 def cutting_cost_bytes(entry: StoredEntry, messages: int, parts: int = 1) -> int:
     """Return the CPU cost of extracting the given number of messages from an entry.
 
-    The unit is bytes: the extraction costs as much as sending the returned number of bytes. An entry
-    that is cut into several `parts` is decoded only once.
+    The unit is bytes: the extraction costs as much as sending the returned number of bytes. An
+    entry that is cut into several `parts` is decoded only once.
     """
     header = parse_header(parse_prefix(entry.body)[1])
     if header.flags & Flag.FOREIGN:  # all its messages are converted first

@@ -2,7 +2,8 @@
 
 In-memory segments take the place of ledgers. They use the same kind of positions and metadata, so
 the rest of the broker works unchanged. Appends are confirmed at once. The oldest segments may be
-dropped at any time, and everything is lost when the topic closes.
+dropped at any time, and everything is lost when the topic closes. Segments that must be kept can be
+spilled to the bookies. They keep their positions.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from broker.topic.log.run_store import RunSink
 from ledger.chain import OnAppended
@@ -19,6 +20,7 @@ from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.managed_log import LogPolicy, ManagedLog
 from ledger.position import BEFORE_FIRST, Position
 from ledger.schedule_runs import Covered
+from ledger.spill_store import SpilledLedger, SpillStore
 from magnetar.errors import LedgerClosed, LedgerError, LedgerFenced, LedgerNotFound, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -28,15 +30,26 @@ ENTRY_OVERHEAD_BYTES = 48
 """The memory that an entry uses besides its body, so that tiny entries count towards the limits."""
 
 
+class _Spilled(NamedTuple):
+    """Where a spilled segment's entries are: from `first` to before `end` in the ledger."""
+
+    store: SpillStore
+    ledger: SpilledLedger
+    first: int
+    end: int
+    is_last: bool
+
+
 @dataclass(slots=True)
 class _Segment:
     ledger_id: LedgerId
     entries: list[bytes] = field(default_factory=list)
     size_bytes: int = 0
+    spilled: _Spilled | None = None
 
     @property
     def held_bytes(self) -> int:
-        return self.size_bytes + len(self.entries) * ENTRY_OVERHEAD_BYTES
+        return 0 if self.spilled else self.size_bytes + len(self.entries) * ENTRY_OVERHEAD_BYTES
 
 
 class MemoryState:
@@ -152,6 +165,8 @@ class MemoryLog(LogPositions):
         self._open: _Segment | None = None
         self.held_bytes = 0
         """The memory that the entries use."""
+        self.spilled_bytes = 0
+        self._spilling: asyncio.Task[None] | None = None
         self.error: LedgerError | None = None
         """The error with which appends are rejected, or None."""
         self.last_confirmed = BEFORE_FIRST
@@ -260,9 +275,45 @@ class MemoryLog(LogPositions):
             ledgers=self._record.ledgers[count:],
             trimmed_ledgers=self._record.trimmed_ledgers + count,
         )
-        freed_bytes = sum(self._segments.pop(info.ledger_id).held_bytes for info in gone)
-        self.held_bytes -= freed_bytes
-        self._added(-freed_bytes)
+        for info in gone:
+            self._free(segment := self._segments.pop(info.ledger_id))
+            if (spilled := segment.spilled) is not None:
+                self.spilled_bytes -= segment.size_bytes
+                if spilled.is_last:
+                    spilled.store.delete_soon(spilled.ledger.ledger_id)
+
+    def _free(self, segment: _Segment) -> None:
+        self.held_bytes -= segment.held_bytes
+        self._added(-segment.held_bytes)
+
+    async def spill(self, store: SpillStore) -> None:
+        """Move the entries in memory to the bookies, or wait for the call that is doing so.
+
+        Raises the errors of `SpillStore.write`. The entries then stay in memory.
+        """
+        if self._spilling is None or self._spilling.done():
+            self._spilling = asyncio.create_task(self._spill(store), name="spill")
+            self._spilling.add_done_callback(lambda task: task.cancelled() or task.exception())
+        await asyncio.wait([task := self._spilling])
+        if not task.cancelled():
+            task.result()
+
+    async def _spill(self, store: SpillStore) -> None:
+        self._end()
+        if not (segments := [one for one in self._segments.values() if one.spilled is None]):
+            return
+        entries = (body for one in segments for body in one.entries)
+        ledger = await store.write(self.owner.incarnation, self.policy.quorums, entries)
+        end = 0
+        for segment in segments:
+            first, end = end, end + len(segment.entries)
+            if segment.ledger_id in self._segments:
+                self._free(segment)
+                self.spilled_bytes += segment.size_bytes
+                segment.spilled = _Spilled(store, ledger, first, end, segment is segments[-1])
+                segment.entries = []
+        if segments[-1].spilled is None:  # all were dropped meanwhile
+            store.delete_soon(ledger.ledger_id)
 
     async def maintain(self) -> None:
         """Do nothing, because no metadata is stored."""
@@ -283,6 +334,8 @@ class MemoryLog(LogPositions):
     def abandon(self, reason: str) -> None:
         """Reject further appends, and drop all entries."""
         self.error = LedgerFenced(f"{self._record.name} was abandoned: {reason}")
+        if self._spilling is not None:
+            self._spilling.cancel()
         self._end()
         self._drop(len(self._record.ledgers))
 
@@ -291,7 +344,8 @@ class MemoryLog(LogPositions):
     async def read(self, start: Position, max_entries: int, max_bytes: int) -> list[LogEntry]:
         """Read entries from `start`, or from the oldest entry if `start` was dropped.
 
-        The result is empty only at the end of the log.
+        The result is empty only at the end of the log. For a spilled entry, this raises the errors
+        of `SpilledLedger.read`.
         """
         found: list[LogEntry] = []
         size_bytes = 0
@@ -300,6 +354,10 @@ class MemoryLog(LogPositions):
             segment = self._segments.get(position.ledger_id)
             if segment is None:
                 break  # everything is dropped
+            if segment.spilled is not None:
+                return found or await self._read_spilled(
+                    segment.spilled, position, max_entries, max_bytes
+                )
             for number in range(position.entry_id, len(segment.entries)):
                 if found and (len(found) >= max_entries or size_bytes >= max_bytes):
                     return found
@@ -311,6 +369,24 @@ class MemoryLog(LogPositions):
                 break
             position = following
         return found
+
+    async def _read_spilled(
+        self, spilled: _Spilled, start: Position, max_entries: int, max_bytes: int
+    ) -> list[LogEntry]:
+        if (first := spilled.first + start.entry_id) >= spilled.end:
+            return []
+        try:
+            bodies = await spilled.ledger.read(
+                first, min(max_entries, spilled.end - first), max_bytes
+            )
+        except LedgerError:
+            if start.ledger_id in self._segments:
+                raise
+            return await self.read(start, max_entries, max_bytes)  # it was dropped meanwhile
+        return [
+            LogEntry(Position(start.ledger_id, EntryId(number)), body)
+            for number, body in enumerate(bodies, start.entry_id)
+        ]
 
 
 AnyLog = ManagedLog | MemoryLog

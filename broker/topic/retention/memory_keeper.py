@@ -3,7 +3,7 @@
 There is a limit per topic and a limit per broker. At the broker's limit, the tenant that uses the
 most loses messages, first in its least recently active topic. A topic counts as active when it
 starts a new in-memory segment. If a dropped message was still unacknowledged, the loss is logged,
-and counted per subscription, topic and broker.
+and counted per subscription, topic and broker. A queue's topic spills such messages to the bookies.
 """
 
 from __future__ import annotations
@@ -19,6 +19,11 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.spill_store import SpillStore
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import Clock
+
+SPILL_RETRY_S = 1.0
 
 _log = logging.getLogger(__name__)
 
@@ -36,12 +41,15 @@ class KeptTopic(Protocol):
 class MemoryBudget:
     """Limits the total memory of a broker's non-persistent topics."""
 
-    def __init__(self, limit_bytes: int) -> None:
+    def __init__(self, limit_bytes: int, spill_store: SpillStore, clock: Clock) -> None:
         self.limit_bytes = limit_bytes
+        self.spill_store = spill_store
+        self.clock = clock
         self.used_bytes = 0
         self._used_by_tenant: dict[str, int] = {}
         self._queues = ByteBudget(limit_bytes)
-        """The memory of the topics that refuse messages instead of dropping unacknowledged ones."""
+        """The memory of the topics that spill unacknowledged messages instead of dropping them."""
+        self._used_by_queue: dict[MemoryKeeper, int] = {}
         self._keepers: dict[str, OrderedDict[MemoryKeeper, None]] = {}
         self._enforcing = False
 
@@ -52,6 +60,8 @@ class MemoryBudget:
             self._used_by_tenant[keeper.tenant] = used_bytes
         if keeper.keeps_unacknowledged:
             self._queues.take(keeper.tenant, (), size_bytes)
+            if used_bytes := self._used_by_queue.pop(keeper, 0) + size_bytes:
+                self._used_by_queue[keeper] = used_bytes
         if self.used_bytes > self.limit_bytes and not self._enforcing:
             self._enforcing = True
             asyncio.get_running_loop().call_soon(self._enforce)
@@ -77,6 +87,10 @@ class MemoryBudget:
                         return True
             return False
         return True
+
+    def largest_queue(self) -> MemoryKeeper | None:
+        """Return the keeper of the queue that uses the most memory, if any uses some."""
+        return max(self._used_by_queue, key=self._used_by_queue.__getitem__, default=None)
 
     def _enforce(self) -> None:
         self._enforcing = False
@@ -160,6 +174,29 @@ class MemoryKeeper:
             if not self.drop_oldest():
                 return False
         return True
+
+    @property
+    def spilled_bytes(self) -> int:
+        return 0 if self._memory is None else self._memory.spilled_bytes
+
+    async def spill(self, size_bytes: int) -> MagnetarError | None:
+        """Try to free memory for a batch that `make_room` has refused, which may take a while.
+
+        At the broker's limit, the largest queue spills. Return an error if none may spill.
+        """
+        budget, memory = self._budget, self._memory
+        if (refusal := budget.spill_store.refusal()) is not None:
+            return refusal
+        if memory is None or not 0 < memory.held_bytes > self._limit_bytes - size_bytes:
+            memory = (budget.largest_queue() or self)._memory
+        try:
+            if memory is not None:
+                await memory.spill(budget.spill_store)
+                return None
+        except MagnetarError as error:
+            _log.warning("publishes to a queue in memory wait, because it cannot spill: %s", error)
+        await budget.clock.sleep(SPILL_RETRY_S)
+        return None
 
     def ended(self) -> None:
         """Count the remaining messages as dropped, because the topic is closing."""

@@ -9,6 +9,7 @@ from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.ledgers import ADOPTED_PROPERTIES
 from metadata.restorations import Restorations
+from metadata.spilled_ledgers import SpilledLedgers
 from metadata.topics import TopicRecord
 from server.tools import fsck as tool
 from server.tools.fsck import fsck
@@ -89,3 +90,13 @@ async def test_half_adopted_ledgers_and_topics_without_a_namespace_keep_their_da
     await world.topics.create(TopicRecord("persistent://a/b/c", state_ledgers=(listed.ledger_id,)))
 
     assert (await fsck(world.parts, repair=True, discard=True)).ledgers == 2
+
+
+async def test_a_spilled_ledger_is_no_orphan(world):
+    writer = await world.store.create(Quorums())
+    await writer.add(b"message")
+    await SpilledLedgers(world.session).add("0123", writer.ledger_id)
+
+    report = await fsck(world.parts, repair=True, discard=True)
+
+    assert (report.deleted_orphans, report.ledgers, report.findings) == (0, 1, [])

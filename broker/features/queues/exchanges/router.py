@@ -22,9 +22,11 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
-from magnetar.errors import AlreadyClosed, MagnetarError, TopicNotFound
+from magnetar.errors import AlreadyClosed, BacklogQuotaExceeded, MagnetarError, TopicNotFound
+from magnetar.runtime.log_throttle import LogThrottle
 
 _log = logging.getLogger(__name__)
+_refusals = LogThrottle()
 
 
 class Router:
@@ -121,16 +123,21 @@ class Router:
         """Send a message to one or more queues. Once all have responded, call `on_done`.
 
         It gets the first error, or None. A queue that was deleted meanwhile causes no error.
+        QueueFull, which a client without confirms is not told, does not hide another error. It also
+        stands for the quota of a temporary queue, so that a listener cannot stop the other queues.
         `reject-publish-dlx` makes a refused message a dead letter, unless it `is_retried`.
         """
         size_bytes, missing = message.size_bytes, len(queues)
         tenant, names = _accounts(namespace, queues)
         failure: MagnetarError | None = None
 
-        def stored(name: str, error: MagnetarError | None) -> None:
+        def stored(queue: Queue, name: str, error: MagnetarError | None) -> None:
             nonlocal missing, failure
-            if failure is None and not isinstance(error, QueueDeleted):
-                failure = error
+            if error is not None and not isinstance(error, QueueDeleted):
+                if queue.incarnation and len(queues) > 1:
+                    error = _as_full(name, error)
+                if failure is None or isinstance(failure, QueueFull):
+                    failure = error
             self._pending.release_topic(tenant, name, size_bytes)
             if not (missing := missing - 1):
                 self._pending.release(tenant, (), size_bytes)
@@ -142,9 +149,9 @@ class Router:
                 task = asyncio.create_task(self._dead_letter(namespace, queue, visible))
                 self._dead_lettering.add(task)
                 task.add_done_callback(self._dead_lettering.remove)
-                task.add_done_callback(lambda _task: stored(name, error))
+                task.add_done_callback(lambda _task: stored(queue, name, error))
             else:
-                stored(name, error)
+                stored(queue, name, error)
 
         visible = message
         if "BCC" in message.properties.headers:
@@ -152,10 +159,10 @@ class Router:
         self._pending.take(tenant, names, size_bytes)
         for queue, name in zip(queues, names, strict=True):
             if self._is_closed:
-                stored(name, AlreadyClosed("the broker is stopping; use another one"))
+                stored(queue, name, AlreadyClosed("the broker is stopping; use another one"))
             else:
                 copy = message if queue.holds_delayed else visible  # it is routed again
-                report = partial(stored, name) if is_retried else partial(appended, queue, name)
+                report = partial(stored if is_retried else appended, queue, name)
                 self.link(namespace, queue).appender.add(copy, size_bytes, report, publisher)
 
     async def _dead_letter(self, namespace: str, queue: Queue, message: Message) -> None:
@@ -225,6 +232,14 @@ class Router:
         """Ask the coordinator to delete a queue, and return the number of its messages."""
         request = update_request(Change(queue, is_removal=True), conditions)
         return (await self.follower(namespace).call(request)).messages
+
+
+def _as_full(name: str, error: MagnetarError) -> MagnetarError:
+    if isinstance(error, QueueFull) or not isinstance(error, BacklogQuotaExceeded):
+        return error
+    if _refusals.should_log(name):
+        _log.warning("temporary queue %s misses messages: %s", name, error)
+    return QueueFull(str(error))
 
 
 def _accounts(namespace: str, queues: Sequence[Queue]) -> tuple[str, list[str]]:

@@ -20,6 +20,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
+from metadata.levels import LEVEL
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
@@ -388,7 +389,10 @@ async def test_a_deleted_temporary_queue_leaves_no_entries_and_reports_no_loss(c
     assert (len(parts.memory_topics._cache), parts.counters.dropped_messages) == (0, 0)
 
 
-async def test_a_temporary_queue_stays_when_a_broker_joins_and_refuses_when_it_is_full(cluster):
+async def test_a_temporary_queue_stays_when_a_broker_joins_and_refuses_if_it_cannot_spill(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr("ledger.spill_store.SPILLED_LEDGERS", LEVEL + 1)
     raw = await cluster.client(await cluster.add(limits=BrokerLimits(memory_topic_bytes=1 << 20)))
     queues = [await raw.declare("", exclusive=True) for _ in range(6)]
     for queue in queues:
