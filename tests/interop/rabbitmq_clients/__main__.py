@@ -5,17 +5,13 @@ With DEPLOYMENTS=rabbitmq, the tests run against RabbitMQ instead of Magnetar.
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 
-from bench.peers.servers import rabbitmq
 from tests.interop import network
 from tests.interop.rabbitmq_clients import programs
 
 if __name__ == "__main__":
     programs.download_all()
-    if "rabbitmq" in os.environ.get("DEPLOYMENTS", ""):
-        rabbitmq.download_server()
     pytest = ("-m", "pytest", "-o", "faulthandler_timeout=0", str(Path(__file__).parent))
     sys.exit(network.run_isolated(*pytest, *sys.argv[1:]))

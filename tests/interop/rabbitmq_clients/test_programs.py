@@ -9,7 +9,7 @@ import pika
 import pytest
 
 from bench.peers.servers import run_tool
-from tests.interop.rabbitmq_clients.programs import BUILT, PYTHON_PACKAGES, client_jars
+from tests.interop.rabbitmq_clients.programs import BUILT, PYTHON_PACKAGES, client_jars, spring_jars
 
 HERE = Path(__file__).parent
 
@@ -43,3 +43,12 @@ def test_amqplib(urls):
 @pytest.mark.parametrize("program", ["JavaClient", "JmsClient"])
 def test_java(urls, program):
     complete("java", "-cp", client_jars(), str(HERE / f"{program}.java"), *urls)
+
+
+def test_spring_shares_a_burst_among_four_listeners(urls):
+    program = str(HERE / "SpringListeners.java")
+    complete("java", "-XX:TieredStopAtLevel=1", "-cp", spring_jars(), program, *urls)
+
+
+def test_bunny(urls):
+    complete("ruby", str(HERE / "with_bunny.rb"), *urls)

@@ -95,6 +95,8 @@ ROUTES: Final = (
     Route("GET", "health/checks/local-alarms", ANY_ROLE, _alarms),
     Route("GET", "health/checks/is-in-service", ANY_ROLE, _in_service),
     Route("GET", "health/checks/ready-to-serve-clients", ANY_ROLE, _in_service),
+    # A broker stores no copies, so stopping it endangers no quorum.
+    Route("GET", "health/checks/node-is-quorum-critical", ANY_ROLE, _in_service),
     Route("GET", "health/checks/virtual-hosts", ANY_ROLE, _virtual_hosts),
     Route("GET", "health/checks/port-listener/{port}", ANY_ROLE, _port_listener),
     Route("GET", "health/checks/protocol-listener/{protocols}", ANY_ROLE, _protocol_listener),

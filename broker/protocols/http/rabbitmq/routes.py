@@ -40,4 +40,4 @@ UNSUPPORTED: Final = {
     "vhost-limits": "a virtual host has no limits; use `magnetar admin tenants set-limits`",
     "user-limits": "a user has no limits; use `magnetar admin tenants set-limits`",
 }
-"""Why a request without a route is refused, by the first part of its path."""
+"""Why a request without a route is refused, by the first or last part of its path."""

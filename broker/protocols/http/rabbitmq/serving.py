@@ -125,7 +125,7 @@ def _route_of(request: web.Request) -> tuple[Route, Path]:
             if route.method == request.method:
                 return route, {name[1:-1]: one for name, one in pairs if name[0] == "{"}
             allowed.append(route.method)
-    if reason := UNSUPPORTED.get(parts[0]):
+    if reason := UNSUPPORTED.get(parts[0]) or UNSUPPORTED.get(parts[-1]):
         raise NotSupported(reason)
     if allowed:
         raise web.HTTPMethodNotAllowed(

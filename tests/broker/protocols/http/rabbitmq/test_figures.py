@@ -1,5 +1,7 @@
 """The figures of queues and consumers, connections, and health checks."""
 
+from urllib.parse import quote
+
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
@@ -41,8 +43,9 @@ def test_each_broker_counts_the_busy_messages_of_every_queue(apis, connect):
         assert consumer in api.get("consumers/@")
         assert (consumer["consumer_tag"], consumer["prefetch_count"]) == ("on-jobs", 1)
         assert consumer["channel_details"]["user"] == "root"
-        stats = found["message_stats"]
-        assert (stats["publish"], stats["deliver_get"]) == (3, 1)
+        columns = "message_stats.publish,message_stats.deliver_get"
+        stats = {"publish": 3, "deliver_get": 1}
+        assert api.get(f"queues/@?columns={columns}")[0] == {"message_stats": stats}
         assert api.get("overview")["queue_totals"]["messages_unacknowledged"] >= 2
 
 
@@ -99,13 +102,13 @@ def test_a_list_has_the_depth_of_unloaded_queues_and_loads_none(api, admin, clus
 
 def test_lists_are_filtered_sorted_and_paged(api):
     for name in ("a-1", "a-2", "a-3", "b-1"):
-        api.create(f"exchanges/@/{name}", {"type": "direct", "arguments": {"n": name, "m": 1}})
+        api.create(f"exchanges/@/{name}", {"type": "direct"})
 
-    query = "use_regex=true&name=%5EA-&sort=name&sort_reverse=true&columns=name,arguments.n"
+    query = "use_regex=true&name=%5EA-&sort=name&sort_reverse=true&columns=name,type"
     assert api.get(f"exchanges/@?page=2&page_size=2&{query}") | {"total_count": 0} == {
         "filtered_count": 3,
         "item_count": 1,
-        "items": [{"name": "a-1", "arguments": {"n": "a-1"}}],
+        "items": [{"name": "a-1", "type": "direct"}],
         "page": 2,
         "page_count": 2,
         "page_size": 2,
@@ -120,7 +123,7 @@ def test_a_connection_at_another_broker_is_listed_and_closed(api, connect):
     [found] = api.get("vhosts/@/connections")
     assert (found["vhost"], found["user"], found["peer_host"]) == (api.host, "root", "127.0.0.1")
 
-    assert api("DELETE", f"connections/{found['name'].replace(' ', '%20')}").status == 204
+    assert api("DELETE", f"connections/{quote(found['name'])}").status == 204
 
     with pytest.raises(ConnectionClosedByBroker, match="320"):
         until(channel, lambda: False)

@@ -164,6 +164,7 @@ def test_a_virtual_host_with_other_data_than_queues_is_not_deleted(api, admin):
         ("PUT", "parameters/shovel/%2F/s", {}),
         ("GET", "federation-links", None),
         ("PUT", "topic-permissions/%2F/root", {}),
+        ("GET", "users/root/topic-permissions", None),
         ("PUT", "vhost-limits/%2F/max-queues", {"value": 1}),
         ("PUT", "vhosts/typed", {"default_queue_type": "stream"}),
         ("PUT", "vhosts/traced", {"tracing": True}),
