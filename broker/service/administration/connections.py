@@ -177,7 +177,7 @@ class ConnectionAdministration:
             bytes_in=sum(one.bytes_in for one in uses),
             messages_out=sum(one.messages_out for one in uses),
             bytes_out=sum(one.bytes_out for one in uses),
-            namespace=connection.namespace if connection.tenant in by_tenant else "",
+            namespace=connection.namespace,
         )
 
 

@@ -15,9 +15,12 @@ from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONC
 from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import yield_to_loop
 
 MAX_LOADS: Final = 32
 """How many topics one listing may load, because their records lack the figures."""
+QUEUES_PER_TURN: Final = 250
+"""The number of queues to go through before yielding to the event loop."""
 _UNKNOWN: Final = TopicUsage("", known=False)
 
 
@@ -73,6 +76,8 @@ class QueueView:
             found.append(ListedQueue(namespace, queue, _usage_in(row)))
             if found[-1].usage is None:
                 (loaded if row.loaded else unloaded).append(index)
+            if len(found) % QUEUES_PER_TURN == 0:
+                await yield_to_loop()
         slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
 
         async def complete(index: int) -> None:

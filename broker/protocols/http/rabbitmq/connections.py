@@ -55,7 +55,7 @@ async def connections_of(call: Call, *, needs_all: bool = False) -> list[Connect
 async def close_all(call: Call, connections: Iterable[ConnectionInfo]) -> None:
     """Close those of the connections that are still open."""
     for one in connections:
-        tenant = one.namespace.partition("/")[0]
+        tenant = min(one.tenants, default="")
         await call.broker.access.check(call.principal, "connections.close", Resource(tenant))
         with suppress(ResourceNotFound):
             await call.api.connections.close(tenant, one.id)

@@ -26,10 +26,7 @@ class PageOutOfRange(InvalidArgument):
 
 
 def listed(call: Call, items: list[Json]) -> list[Json] | Json:
-    """Return the items, or an object with one page of them if the query has `page`.
-
-    As in RabbitMQ, `name` filters only together with `page`, and ignores case.
-    """
+    """Return the items, or an object with one page of them if the query has `page`."""
     if sort := call.query.get("sort"):
         items = sorted(items, key=lambda one: _sort_key(_at(one, sort.split("."))))
     if call.flag("sort_reverse"):
@@ -39,7 +36,7 @@ def listed(call: Call, items: list[Json]) -> list[Json] | Json:
     page, size = _number(call, "page", 1), _number(call, "page_size", PAGE_SIZE)
     if size > MAX_PAGE_SIZE:
         raise InvalidPage(f"invalid page_size {size}; use at most {MAX_PAGE_SIZE}")
-    matches = _name_filter(call)
+    matches = name_filter(call)
     matching = [one for one in items if matches(one.get("name", ""))]
     pages = -(-len(matching) // size)
     if page > 1 and page > pages:
@@ -90,8 +87,9 @@ def _sort_key(value: object) -> tuple[int, float, str]:
     return 2, 0, value if isinstance(value, str) else json.dumps(value)
 
 
-def _name_filter(call: Call) -> Callable[[str], bool]:
-    wanted = call.query.get("name", "")
+def name_filter(call: Call) -> Callable[[str], bool]:
+    """Return whether the query selects a name. As in RabbitMQ, it filters only with `page`."""
+    wanted = call.query.get("name", "") if call.query.get("page") else ""
     if call.flag("use_regex"):
         return TopicPattern(f"(?i){wanted}").occurs_in
     return lambda name: wanted.lower() in name.lower()

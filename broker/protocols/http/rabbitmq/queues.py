@@ -11,7 +11,7 @@ from broker.features.queues.routing.table import decode_table, encode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
 from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
-from broker.protocols.http.rabbitmq.listing import listed, with_columns
+from broker.protocols.http.rabbitmq.listing import listed, name_filter, with_columns
 from broker.protocols.http.rabbitmq.route import (
     Call,
     Json,
@@ -24,10 +24,11 @@ from broker.protocols.http.rabbitmq.route import (
     virtual_host_of,
 )
 from broker.service.administration.exchanges import json_value, routing_resource
-from broker.service.administration.queue_view import ListedQueue
+from broker.service.administration.queue_view import QUEUES_PER_TURN, ListedQueue
 from broker.service.monitoring.usage import QueueConsumer
 from magnetar.admin.connection_values import ConnectionInfo
 from magnetar.admin.topic_values import Traffic
+from magnetar.runtime.clock import yield_to_loop
 
 QUEUE: Final = "queues/{vhost}/{queue}"
 
@@ -43,12 +44,15 @@ def shown_queues(topology: Topology) -> list[Queue]:
     return [*filter(None, map(topology.active, names))]
 
 
-async def listed_queues(call: Call) -> list[ListedQueue]:
-    """Return the queues of the path's virtual host, or of all that the caller may list."""
-    queues = await call.from_topologies(
+async def _declared(call: Call) -> list[tuple[str, Queue]]:
+    return await call.from_topologies(
         lambda namespace, topology: [(namespace, one) for one in shown_queues(topology)]
     )
-    return await call.api.queue_view.all(queues)
+
+
+async def listed_queues(call: Call) -> list[ListedQueue]:
+    """Return the queues of the path's virtual host, or of all that the caller may list."""
+    return await call.api.queue_view.all(await _declared(call))
 
 
 def message_stats(incoming: Traffic, outgoing: Traffic) -> Json:
@@ -138,7 +142,13 @@ async def _list_consumers(call: Call) -> object:
 
 
 async def _list(call: Call) -> object:
-    return listed(call, [_described(call, one) for one in await listed_queues(call)])
+    matches, queues = name_filter(call), await _declared(call)
+    items: list[Json] = [{"name": one.name} for _, one in queues if not matches(one.name)]
+    for found in await call.api.queue_view.all([one for one in queues if matches(one[1].name)]):
+        items.append(_described(call, found))
+        if len(items) % QUEUES_PER_TURN == 0:
+            await yield_to_loop()
+    return listed(call, items)  # it only counts those that do not match
 
 
 async def _get(call: Call) -> Json:

@@ -98,6 +98,8 @@ def test_a_list_has_the_depth_of_unloaded_queues_and_loads_none(api, admin, clus
     monkeypatch.setattr(queue_view, "MAX_LOADS", 2)
     found = [(one["state"], one.get("messages")) for one in api.get("queues/@")]
     assert found == [("running", 1), ("running", 0), ("down", None)]
+    page = api.get("queues/@?page=1&name=jobs")
+    assert ([one["messages"] for one in page["items"]], page["total_count"]) == ([2], 3)
 
 
 def test_lists_are_filtered_sorted_and_paged(api):

@@ -129,11 +129,31 @@ def test_messages_keep_their_properties_and_get_their_outcomes(api, connect):
     assert next(channel.consume("dead", inactivity_timeout=60))[2] == b"\xff"
 
 
+def test_a_get_from_a_quorum_queue_counts_as_a_delivery(api):
+    api.create("queues/@/q", {**DURABLE, "arguments": {"x-queue-type": "quorum"}})
+    api("POST", "exchanges/@/amq.default/publish", message("q", "job"))
+    wanted = {"count": 1, "ackmode": "reject_requeue_true", "encoding": "auto"}
+
+    api("POST", "queues/@/q/get", wanted)
+    [again] = api("POST", "queues/@/q/get", wanted).body
+
+    assert again["properties"]["headers"] == {"x-delivery-count": 1}
+
+
+def test_a_publish_that_a_full_queue_refuses_is_an_error(api):
+    full = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    api.create("queues/@/q", {**DURABLE, "arguments": full})
+    path = "exchanges/@/amq.default/publish"
+
+    assert [api("POST", path, message("q", "job")).status for _ in range(2)] == [200, 400]
+
+
 def test_deleting_a_virtual_host_deletes_its_queues_and_closes_its_connections(apis, connect):
     api, channel = apis[0], connect()
     channel.queue_declare("mine", exclusive=True)
     channel.queue_declare("jobs", durable=True)
     channel.basic_publish("", "jobs", b"job")
+    api.create("policies/@/p", {"pattern": "", "definition": {"max-length": 9}})
 
     assert api("DELETE", "vhosts/@").status == 204
 
@@ -142,6 +162,7 @@ def test_deleting_a_virtual_host_deletes_its_queues_and_closes_its_connections(a
     assert [api(method, "vhosts/@").status for method in ("GET", "DELETE")] == [404, 404]
     api.create("vhosts/@")
     assert [one.get("queues/@") for one in apis] == [[], []]
+    assert [one.get("policies/@") for one in apis] == [[], []]
     assert connect().queue_declare("jobs", durable=True).method.message_count == 0
 
 
