@@ -80,7 +80,7 @@ class Consumer:
         channel = self._channel
         tag = channel.track(held, self, no_ack=self.no_ack)
         if held.delivery_count:
-            message = _with_delivery_count(message, held)
+            message = held.with_delivery_count(message)
         fields = self.tag, tag, held.is_redelivered, message.exchange, message.routing_key
         channel.client.send_message(channel.number, message, Method.BASIC_DELIVER, *fields)
         return True
@@ -104,13 +104,6 @@ class _Delivery(NamedTuple):
         if self.consumer is not None:
             return self.consumer.timeout_ms
         return self.held.receiver.rules.consumer_timeout
-
-
-def _with_delivery_count(message: Message, held: Held) -> Message:
-    if held.receiver.rules.queue_type != "quorum":
-        return message
-    counted = message.properties.with_headers({"x-delivery-count": held.delivery_count})
-    return message._replace(properties=counted)
 
 
 class Consuming:
@@ -302,7 +295,7 @@ class Consuming:
         else:
             message, held = found
             if held.delivery_count:
-                message = _with_delivery_count(message, held)
+                message = held.with_delivery_count(message)
             tag = self.track(held, None, no_ack=no_ack)
             fields = tag, held.is_redelivered, message.exchange, message.routing_key, remaining
             self.client.send_message(self.number, message, Method.BASIC_GET_OK, *fields)

@@ -52,6 +52,13 @@ class Held:
         """Report the message's outcome to the queue's owner. Only the first call counts."""
         self.receiver.settle(self, kind)
 
+    def with_delivery_count(self, message: Message) -> Message:
+        """Return the message with the header `x-delivery-count`, if its queue is a quorum queue."""
+        if self.receiver.rules.queue_type != "quorum":
+            return message
+        counted = message.properties.with_headers({"x-delivery-count": self.delivery_count})
+        return message._replace(properties=counted)
+
 
 class Sink(Protocol):
     """A consumer of a protocol handler."""

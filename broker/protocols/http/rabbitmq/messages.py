@@ -116,9 +116,12 @@ async def take(
                 got, remaining = await receiver.get()
                 if got is None:
                     break
-                held.append(got[1])
-                found.append((got[0], got[1].is_redelivered, remaining))
-                size_bytes += got[0].size_bytes
+                message, one = got
+                held.append(one)
+                if one.delivery_count:
+                    message = one.with_delivery_count(message)
+                found.append((message, one.is_redelivered, remaining))
+                size_bytes += message.size_bytes
         except BaseException:
             outcome = Outcome.UNUSED
             raise
