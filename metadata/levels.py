@@ -110,7 +110,9 @@ SHARE_GROUPS: Final = 13
 REPLICATED_GROUPS: Final = 13
 """The format version from which the offsets of consumer groups are replicated to other clusters."""
 QUEUE_POLICIES: Final = 13
-"""The format version that adds the policies and defaults of queues, and `reject-publish-dlx`."""
+"""The format version that adds the policies and defaults of queues, `reject-publish-dlx` and
+consistent-hash exchanges.
+"""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -1615,6 +1615,16 @@ CATALOG: tuple[Mutant, ...] = (
         workload="queues",
     ),
     _mutant(
+        "queues_policies_without_lease",
+        "Q7: an owner without a lease drops messages by the policies that it knew last",
+        (
+            "broker/features/queues/owned_queue.py",
+            "        self._adopt((await self._owners.topology(self._namespace)).policies)\n",
+            "        self._adopt(self._owners.current_policies(self._namespace))\n",
+        ),
+        workload="queues",
+    ),
+    _mutant(
         "queues_priorities_not_replayed",
         "Y1: the replay leaves the entries after the checkpoint out of the index",
         (

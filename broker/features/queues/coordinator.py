@@ -204,6 +204,7 @@ class TopologyCoordinator:
     def _bind(self, binding: Binding) -> None:
         topology = self.topology
         topology.exchange(binding.source)
+        topology.check_key(binding)
         if binding.to_exchange:
             topology.exchange(binding.destination)
         else:

@@ -46,6 +46,7 @@ from broker.features.queues.routing.values import (
     Binding,
     Change,
     Exchange,
+    MatchType,
     Queue,
     QueueCounts,
 )
@@ -231,7 +232,9 @@ class ExchangeRequests:
         """Check a declaration's permissions and values."""
         await self._on_exchange(principal, "exchanges.declare", namespace, wanted.name)
         _check_arguments(wanted.arguments)
-        _ = wanted.match_type
+        if wanted.match_type is MatchType.HASH:
+            _ = wanted.hashed
+            self._check_level("a consistent-hash exchange")
         if wanted.alternate is not None:
             await self._check_alternate(principal, namespace, wanted.name, wanted.alternate)
         if wanted.name and wanted.name in BUILT_IN:

@@ -115,6 +115,8 @@ class ExchangeAdministration:
         await self._stored(namespace)
         call = self._requests.check_binding if dry_run else self._requests.bind
         await call(require_principal(), namespace, _binding(info))
+        if dry_run:
+            (await self._stored(namespace)).check_key(_binding(info))
 
     async def unbind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
         principal, binding = require_principal(), _binding(info)
@@ -160,9 +162,8 @@ class ExchangeAdministration:
     async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
         arguments = _known(info.arguments, QUEUE_ARGUMENTS)
         wanted = Queue(info.name, info.durable, info.auto_delete, arguments)
-        if wanted.declared.consumer_timeout != (
-            timeout := info.arguments.get("x-consumer-timeout")
-        ):
+        timeout = info.arguments.get("x-consumer-timeout")
+        if timeout != wanted.declared.consumer_timeout:
             raise InvalidArgument(
                 f"invalid argument x-consumer-timeout: {quoted(timeout)}; give milliseconds"
             )

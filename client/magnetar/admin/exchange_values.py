@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-EXCHANGE_ARGUMENTS: Final = ("alternate-exchange", "x-delayed-type")
+EXCHANGE_ARGUMENTS: Final = ("alternate-exchange", "hash-header", "hash-property", "x-delayed-type")
 """The arguments that an exchange can have."""
 QUEUE_ARGUMENTS: Final = (
     "x-consumer-timeout",
@@ -33,7 +33,7 @@ class ExchangeInfo:
 
     Attributes:
         name: The name. The default exchange has an empty one.
-        type: `direct`, `fanout`, `topic`, `headers` or `x-delayed-message`.
+        type: `direct`, `fanout`, `topic`, `headers`, `x-consistent-hash` or `x-delayed-message`.
         durable: What AMQP clients must declare. Every exchange survives a restart.
         auto_delete: Whether the exchange is deleted with its last binding.
         internal: Whether only other exchanges may publish to it.
@@ -57,7 +57,8 @@ class BindingInfo:
     Attributes:
         exchange: The source of the messages.
         destination: The name of the queue or exchange that gets them.
-        routing_key: The key to match, or the pattern for a topic exchange.
+        routing_key: The key to match, the pattern for a topic exchange, or the weight for a
+            consistent-hash exchange.
         arguments: The headers to match and `x-match`, for a headers exchange.
         to_exchange: Whether the destination is an exchange.
     """

@@ -66,12 +66,14 @@ class Exchanges:
 
         Args:
             name: The exchange's name. It must not begin with `amq.`.
-            type: `direct`, `fanout`, `topic`, `headers` or `x-delayed-message`.
+            type: `direct`, `fanout`, `topic`, `headers`, `x-consistent-hash` or
+                `x-delayed-message`.
             durable: What AMQP clients must declare. Every exchange survives a restart.
             auto_delete: Delete the exchange with its last binding.
             internal: Accept messages only from other exchanges.
             arguments: `alternate-exchange` names the exchange for messages that match no binding.
-                `x-delayed-type` is the type by which a delayed exchange routes.
+                `x-delayed-type` is the type by which a delayed exchange routes. `hash-header` or
+                `hash-property` names what a consistent-hash exchange hashes instead of the key.
             dry_run: Only check the call.
             namespace: The namespace, as `tenant/namespace`.
 

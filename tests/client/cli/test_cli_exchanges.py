@@ -132,3 +132,17 @@ def test_messages_for_an_exchange_that_is_left_out_are_listed(tmp_path):
     ]
     lossy = found.namespaces["public/default"].queues[1]
     assert lossy.arguments == {"x-dead-letter-exchange": "hash"}  # as its clients declare it
+
+
+def test_policies_and_defaults(shell: Shell):
+    shell.text("queues create limited")
+    shell.text("queues set-policy p ^limited$ max-length=5 dead-letter-exchange=7 --priority 2")
+    shell.text("queues set-policy p ^limited$ max-length=3 --operator")
+    definition = shell.json("queues get limited")["queue"]["policy_definition"]
+    assert definition == {"max-length": 3, "dead-letter-exchange": "7"}
+    shell.text("queues delete-policy p --operator")
+    assert "max-length=5" in shell.text("queues policies")
+    shell.text("queues set-defaults --delivery-limit 20")
+    assert shell.json("queues defaults")["delivery_limit"] == 20
+    for line in ("set-defaults", "defaults", "delete-policy p", "delete limited --yes"):
+        shell.text(f"queues {line}")

@@ -10,6 +10,7 @@ from functools import partial
 from broker.features.queues.routing.names import TOPOLOGY_TOPIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.protocols.amqp.methods import Method
+from magnetar.admin.exchange_values import QueuePolicy
 from tests.broker.protocols.amqp.raw import Closed, Raw, connected
 from tests.lifecycle.checks import ALL
 from tests.lifecycle.model import QueueContent, Topology
@@ -36,7 +37,7 @@ INBOX = "inbox"
 MAX_PRIORITY = 3
 ARGUMENTS = {
     DEAD: {},
-    WORK: {"dead_letter_exchange": "", "dead_letter_routing_key": DEAD},
+    WORK: {},  # a policy sends its dead letters to `dead`
     RANKED: {"max_priority": MAX_PRIORITY},
 }
 
@@ -71,6 +72,7 @@ async def declare_queues(world: World, site: Site) -> None:
         for name, arguments in ARGUMENTS.items():
             await client.declare(name, **arguments)
             require(not await client.count(name), MANUAL, f"the new queue {name} has messages")
+        await _set_dead_letter_policy(site, WORK)
         for name, key in zip((WORK, RANKED), world.random.choices(KEYS, k=2), strict=True):
             await client.bind(name, EXCHANGE, key)
             topology.bindings.add((name, key))
@@ -79,6 +81,23 @@ async def declare_queues(world: World, site: Site) -> None:
         await publish_to_inbox(world, site)
     if world.chance(0.4):
         await start_queue_worker(world, (site, world.random.choice((WORK, RANKED))))
+
+
+async def _set_dead_letter_policy(site: Site, name: str, priority: int = 0) -> None:
+    definition = {"dead-letter-exchange": "", "dead-letter-routing-key": DEAD}
+    policy = QueuePolicy(name, f"^{WORK}$", definition, priority=priority)
+    await site.admin.queues.set_policy(policy, namespace=NAMESPACE)
+
+
+@step(2, _with_queues)
+async def replace_queue_policy(world: World, site: Site) -> None:
+    """Another policy takes over the dead letters of `work`, so that none may be lost."""
+    before = await site.admin.queues.policies(namespace=NAMESPACE)
+    require(len(before) == 1, MANUAL, f"{site} has the policies {before}")
+    await _set_dead_letter_policy(site, name := f"policy-{world.new_number()}", 1)
+    await site.admin.queues.delete_policy(before[0].name, namespace=NAMESPACE)
+    found = (await site.admin.queues.get(WORK, namespace=NAMESPACE)).queue.policy
+    require(found == name, MANUAL, f"{WORK} has the policy {found!r} instead of {name}")
 
 
 @step(5, _with_queues)

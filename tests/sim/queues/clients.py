@@ -11,6 +11,7 @@ from broker.api.requests import SYSTEM
 from broker.cluster.links.link_pb2 import Attach, Outcome
 from broker.features.queues.exchanges.receiver import Held
 from broker.features.queues.routing.message import Message, properties_of
+from broker.features.queues.routing.policies import Policy
 from broker.features.queues.routing.table import encode_table
 from broker.features.queues.routing.values import DELAYED_TYPE, Binding, Exchange, Queue
 from broker.topic.on_done import done
@@ -133,6 +134,13 @@ class Clients:
         await self.requests.bind(SYSTEM, NAMESPACE, binding, remove=True)
         lifetime.removed_s = self.now_s()
 
+    async def _drop_for_a_while(self, name: str) -> None:
+        """Set a policy by which a queue drops each message, and remove it."""
+        policy = Policy(name, pattern=f"^{name}$", definition=encode_table({"max-length": 0}))
+        await self.requests.set_policy(SYSTEM, NAMESPACE, policy)
+        await self.pause(1.5)
+        await self.requests.set_policy(SYSTEM, NAMESPACE, policy, remove=True)
+
     async def _renew(self) -> None:
         """Declare a queue, read it and delete it, for as long as each request gets a response."""
         history, requests = self.history, self.requests
@@ -140,6 +148,8 @@ class Clients:
         self.world.renewed.append(name)
         while self.process is self.world.administrator and not self.world.enough_published():
             await requests.declare_queue(SYSTEM, NAMESPACE, Queue(name))
+            if had_policy := self.random.random() < 0.6:
+                await self._drop_for_a_while(name)
             lifetime, found = Lifetime(self.now_s()), set()
             await self.pause(1.0)
             link = await requests.link(SYSTEM, CONSUME, NAMESPACE, name)
@@ -152,7 +162,9 @@ class Clients:
                     history.delivered(name, int(message.body), (held.entry[:2], held.index))
                     held.settle(Outcome.ACKNOWLEDGE)
                 elif not remaining:
-                    history.check_generation(name, link.queue.generation, lifetime, found)
+                    history.check_generation(
+                        name, link.queue.generation, lifetime, found, had_policy
+                    )
                     break
             await requests.delete_queue(SYSTEM, NAMESPACE, name)
 

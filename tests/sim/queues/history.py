@@ -64,14 +64,15 @@ class QueueHistory:
             self.violations.append(f"Q2 {queue} has {number}, which is not for it: {publish}")
 
     def check_generation(
-        self, name: str, generation: int, lifetime: Lifetime, found: set[int]
+        self, name: str, generation: int, lifetime: Lifetime, found: set[int], had_policy: bool
     ) -> None:
         """Check the messages that were read from a queue until `lifetime.removal_began_s`."""
         for number, publish in enumerate(self.publishes):
             if number in found and publish.generations != [generation]:
                 self.violations.append(f"Q4 {name} has {number} of another generation: {publish}")
             elif number not in found and publish.key == name and lifetime.covers(publish):
-                self.violations.append(f"Q4 {name} has lost {number}: {publish}")
+                rule = "Q7" if had_policy else "Q4"
+                self.violations.append(f"{rule} {name} has lost {number}: {publish}")
 
     def _allowed(self, publish: Publish) -> list[str]:
         if publish.exchange == DELAYED_EXCHANGE:

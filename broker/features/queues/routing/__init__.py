@@ -4,6 +4,7 @@
 - `policies`: the policies and defaults of a namespace, which add to those rules.
 - `topology`: all of them for one namespace. It finds the queues of a message.
 - `matchers`: the bindings of one exchange, by its type.
+- `hashing`: the hash function of a consistent-hash exchange.
 - `names`: the topics of queues and exchanges.
 - `message`: a routed message, and its form in a batch.
 - `deaths`: the header `x-death` of a dead letter.

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import re
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
+from broker.features.queues.routing.hashing import bucket_of, seed_of
 from broker.features.queues.routing.table import Table, decode_table
-from broker.features.queues.routing.values import Binding, MatchType
+from broker.features.queues.routing.values import Binding, Change, MatchType
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 
 Bindings = dict[Binding, None]
+MAX_WEIGHT: Final = 1_000_000
+MAX_GAPS: Final = 1_000
+HASH_ATTEMPTS: Final = 64
+_GAP_PREFIX: Final = "amq.gap-"
 _MATCH_MODES: Final = ("all", "any", "all-with-x", "any-with-x")
 
 
@@ -30,6 +38,10 @@ class Matcher:
     def match(self, keys: Sequence[str], headers: Table) -> Iterable[Binding]:
         """Return the bindings that match these routing keys and headers, possibly repeated."""
         return self.bindings
+
+    def snapshot(self) -> Iterable[Change]:
+        """Return the changes that rebuild this matcher."""
+        return map(Change, self.bindings)
 
 
 class DirectMatcher(Matcher):
@@ -164,9 +176,102 @@ class HeadersMatcher(Matcher):
         return [one for one, condition in self._conditions.items() if condition.matches(headers)]
 
 
+def weight_of(binding: Binding) -> int:
+    """Return the weight of a consistent-hash exchange's binding. Raises InvalidArgument."""
+    key = binding.routing_key
+    if not re.fullmatch(r"\+?[0-9]+", key) or not 1 <= int(key) <= MAX_WEIGHT:
+        raise InvalidArgument(
+            f"invalid routing key {quoted(key)} for a consistent-hash exchange; give the binding's"
+            f" weight, from 1 to {MAX_WEIGHT:,}"
+        )
+    return int(key)
+
+
+class HashMatcher(Matcher):
+    """Gives each destination as many buckets as its first binding's weight, in binding order.
+
+    A removed binding leaves a gap, so that the others keep their values. A value that falls into
+    a gap is hashed again, and the next binding of the same weight fills the gap.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._slots: list[Binding | None] = []
+        self._weights: list[int] = []
+        self._ends: list[int] = []
+        """The running total of the weights, or empty after a change."""
+        self._gaps: set[int] = set()
+        self._by_destination: dict[tuple[str, bool], Bindings] = {}
+
+    def add(self, binding: Binding) -> None:
+        super().add(binding)
+        same = self._by_destination.setdefault((binding.destination, binding.to_exchange), {})
+        same[binding] = None
+        if len(same) == 1:
+            self._place(binding)
+
+    def _place(self, binding: Binding) -> None:
+        weight = weight_of(binding)
+        if fitting := [at for at in self._gaps if self._weights[at] == weight]:
+            self._gaps.remove(at := min(fitting))
+            self._slots[at] = binding
+        else:
+            self._slots.append(binding)
+            self._weights.append(weight)
+            self._ends = []
+
+    def remove(self, binding: Binding) -> None:
+        super().remove(binding)
+        same = self._by_destination[key := (binding.destination, binding.to_exchange)]
+        if next(iter(same)) != binding:
+            del same[binding]
+            return
+        del same[binding]
+        self._ends = []
+        if (at := self._slots.index(binding)) == len(self._slots) - 1 and not _is_gap(binding):
+            del self._slots[at], self._weights[at]
+        else:
+            self._slots[at] = None
+            self._gaps.add(at)
+        if len(self._gaps) > MAX_GAPS:
+            self._gaps.remove(at := max(self._gaps))
+            del self._slots[at], self._weights[at]
+        if same:
+            self._place(next(iter(same)))
+        else:
+            del self._by_destination[key]
+
+    def choose(self, value: object) -> Binding:
+        """Return the binding for the value that the exchange hashes. There must be a binding."""
+        ends = self._ends = self._ends or [*accumulate(self._weights)]
+        seed = seed_of(value)
+        for attempt in range(HASH_ATTEMPTS):
+            again = seed_of(f"{seed} {attempt}") if attempt else seed
+            if found := self._slots[bisect_right(ends, bucket_of(again, ends[-1]))]:
+                return found
+        placed = [*filter(None, self._slots)]
+        ends = [*accumulate(map(weight_of, placed))]
+        return placed[bisect_right(ends, bucket_of(seed, ends[-1]))]
+
+    def snapshot(self) -> Iterable[Change]:
+        """Rebuild each gap by adding and removing a binding that no client can make."""
+        source = next(iter(self.bindings)).source
+        slots = [
+            one or Binding(source, f"{_GAP_PREFIX}{at}", str(weight))
+            for at, (one, weight) in enumerate(zip(self._slots, self._weights, strict=True))
+        ]
+        added = dict.fromkeys([*slots, *self.bindings])
+        return [*map(Change, added), *(Change(one, True) for one in slots if _is_gap(one))]
+
+
+def _is_gap(binding: Binding) -> bool:
+    return binding.destination.startswith(_GAP_PREFIX)
+
+
 MATCHERS: Final[dict[MatchType, type[Matcher]]] = {
     MatchType.DIRECT: DirectMatcher,
     MatchType.FANOUT: Matcher,
     MatchType.TOPIC: TopicMatcher,
     MatchType.HEADERS: HeadersMatcher,
+    MatchType.HASH: HashMatcher,
 }

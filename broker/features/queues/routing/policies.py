@@ -62,7 +62,7 @@ _KEYS: Final = {
     "max-in-memory-bytes": _Key(_COUNT, True, (CLASSIC,)),
     "max-in-memory-length": _Key(_COUNT, True, (CLASSIC,)),
     "queue-leader-locator": _Key(("client-local", "balanced", "random", "least-leaders")),
-    "queue-master-locator": _Key(None, False, (QUORUM,)),
+    "queue-master-locator": _Key(None, True, (QUORUM,)),
     "queue-mode": _Key(("default", "lazy"), False, (QUORUM,)),
     "queue-version": _Key(range(1, 3), True),
     "stream-filter-size-bytes": _Key(range(16, 256)),

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from broker.features.queues.routing.matchers import MATCHERS, Bindings, Matcher
+from broker.features.queues.routing.matchers import (
+    MATCHERS,
+    Bindings,
+    HashMatcher,
+    Matcher,
+    weight_of,
+)
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.policies import NO_POLICIES, Defaults, Policy
 from broker.features.queues.routing.values import (
@@ -27,7 +33,7 @@ BUILT_IN: Final = {
     for one in (
         Exchange(""),
         Exchange("amq.match", MatchType.HEADERS),
-        *(Exchange(f"amq.{kind}", kind) for kind in MatchType),
+        *(Exchange(f"amq.{kind}", kind) for kind in MatchType if kind is not MatchType.HASH),
     )
 }
 """The exchanges of every namespace. The one without a name routes to the queue that a key names."""
@@ -80,6 +86,12 @@ class Topology:
     def bindings(self) -> Iterator[Binding]:
         return (one for matcher in self._from.values() for one in matcher.bindings)
 
+    def check_key(self, binding: Binding) -> None:
+        """Raise InvalidArgument if a binding's exchange needs a weight, and its key is none."""
+        source = self.exchanges.get(binding.source)
+        if source is not None and source.match_type is MatchType.HASH:
+            weight_of(binding)
+
     def snapshot(self) -> list[Change]:
         """Return the changes that rebuild this topology from an empty one."""
         declared = [one for one in self.exchanges.values() if one.name not in BUILT_IN]
@@ -89,7 +101,7 @@ class Topology:
             *([] if defaults == Defaults() else [Change(defaults)]),
             *map(Change, declared),
             *map(Change, self.queues.values()),
-            *map(Change, self.bindings()),
+            *(one for matcher in self._from.values() for one in matcher.snapshot()),
         ]
 
     def apply(self, change: Change) -> None:
@@ -155,7 +167,10 @@ class Topology:
                 found[name] = self.queues.get(name)
                 continue
             matcher = self._from.get(current.name)
-            matched = [*matcher.match(keys, headers)] if matcher else []
+            if isinstance(matcher, HashMatcher):
+                matched = [matcher.choose(current.hashed_value(message))]
+            else:
+                matched = [*matcher.match(keys, headers)] if matcher else []
             alternate = None if matched else current.alternate_in_effect
             following = [] if alternate is None else [alternate]
             for one in matched:

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
-from broker.features.queues.routing.message import MAX_TTL_MS
+from broker.features.queues.routing.message import MAX_TTL_MS, Message, Property
 from broker.features.queues.routing.policies import (
     CLASSIC,
     EXCHANGE,
@@ -34,6 +34,7 @@ DELAYED_PREFIX: Final = "amq.delayed."
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
 REPLY_PREFIX: Final = f"{REPLY_TO}."
 DELAYED_TYPE: Final = "x-delayed-message"
+_HASHED_PROPERTIES: Final = ("correlation_id", "message_id", "timestamp")
 
 
 class QueueLocked(ConsumerBusy):
@@ -47,6 +48,7 @@ class MatchType(StrEnum):
     FANOUT = "fanout"
     TOPIC = "topic"
     HEADERS = "headers"
+    HASH = "x-consistent-hash"
 
 
 @dataclass(frozen=True)
@@ -91,6 +93,27 @@ class Exchange:
     def alternate(self) -> str | None:
         """The exchange for the messages that match no binding. Raises InvalidArgument."""
         return _text(decode_table(self.arguments), "alternate-exchange")
+
+    @cached_property
+    def hashed(self) -> str | Property | None:
+        """The header or property that it hashes instead of the key. Raises InvalidArgument."""
+        if self.match_type is not MatchType.HASH:
+            return None
+        table = decode_table(self.arguments)
+        if "hash-property" not in table:
+            return _text(table, "hash-header")
+        if "hash-header" in table:
+            raise InvalidArgument("hash-header and hash-property exclude each other; give one")
+        return Property[_choice(table, "hash-property", *_HASHED_PROPERTIES).upper()]
+
+    def hashed_value(self, message: Message) -> object:
+        """Return the value by which a consistent-hash exchange routes, or None if it is missing."""
+        if (hashed := self.hashed) is None:
+            return message.routing_key
+        if isinstance(hashed, str):
+            return message.properties.headers.get(hashed)
+        value = message.properties.fields.get(hashed)
+        return b"%d" % int.from_bytes(value) if value and hashed is Property.TIMESTAMP else value
 
     def check_same(self, wanted: Exchange) -> None:
         """Raise ResourceExists unless a declaration agrees with this exchange."""

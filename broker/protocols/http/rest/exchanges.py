@@ -12,13 +12,22 @@ from pydantic import Field
 from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
 from broker.protocols.http.rest.route import Call, Route
-from magnetar.admin.exchange_values import BindingInfo, ExchangeInfo, QueueInfo
+from magnetar.admin.exchange_values import (
+    BindingInfo,
+    ExchangeInfo,
+    QueueDefaults,
+    QueueInfo,
+    QueuePolicy,
+)
 from magnetar.errors import InvalidArgument
 
 EXCHANGES: Final = "/admin/v2/exchanges/{tenant}/{namespace}"
 EXCHANGE: Final = EXCHANGES + "/{exchange}"
 QUEUES: Final = "/admin/v2/queues/{tenant}/{namespace}"
 QUEUE: Final = QUEUES + "/{queue}"
+POLICIES: Final = "/admin/v2/queue-policies/{tenant}/{namespace}"
+POLICY: Final = POLICIES + "/{queuePolicy}"
+DEFAULTS: Final = "/admin/v2/queue-defaults/{tenant}/{namespace}"
 
 
 class TopologyPage(Model):
@@ -127,6 +136,32 @@ class DeletedMessages(Model):
     messages: int
 
 
+class QueuePolicyKind(Model):
+    is_operator: bool = False
+
+
+class QueuePolicySettings(Model):
+    """`pattern` is searched for in names. `definition` has keys such as `max-length`."""
+
+    pattern: str
+    definition: MapOf[str, Any]
+    apply_to: str = "all"
+    priority: int = 0
+
+
+class NamedQueuePolicy(QueuePolicySettings):
+    name: str
+    is_operator: bool
+
+
+class QueueDefaultSettings(Model):
+    """A default that is left out is turned off."""
+
+    queue_type: str = ""
+    delivery_limit: Count | None = None
+    consumer_timeout_ms: Count | None = None
+
+
 async def _exchanges(call: Call) -> ExchangeList:
     found, page = await call.administration.exchanges.exchanges(call.namespace, call.query.page)
     return ExchangeList(exchanges=[Exchange(**asdict(one)) for one in found], next_page=page)
@@ -214,6 +249,34 @@ async def _delete_queue(call: Call) -> DeletedMessages:
         call.namespace, call.path["queue"], **dict(call.query)
     )
     return DeletedMessages(messages=count)
+
+
+async def _policies(call: Call) -> list[NamedQueuePolicy]:
+    found = await call.administration.exchanges.policies(call.namespace)
+    return [NamedQueuePolicy(**asdict(one)) for one in found]
+
+
+async def _set_policy(call: Call) -> None:
+    policy = QueuePolicy(call.path["queuePolicy"], **dict(call.body), **dict(call.query))
+    await call.administration.exchanges.set_policy(call.namespace, policy)
+
+
+async def _delete_policy(call: Call) -> None:
+    await call.administration.exchanges.delete_policy(
+        call.namespace, call.path["queuePolicy"], is_operator=call.query.is_operator
+    )
+
+
+async def _defaults(call: Call) -> QueueDefaultSettings:
+    return QueueDefaultSettings(
+        **asdict(await call.administration.exchanges.defaults(call.namespace))
+    )
+
+
+async def _set_defaults(call: Call) -> None:
+    await call.administration.exchanges.set_defaults(
+        call.namespace, QueueDefaults(**dict(call.body))
+    )
 
 
 ROUTES: Final = (
@@ -311,5 +374,46 @@ ROUTES: Final = (
         DeletedMessages,
         query=QueueConditions,
         in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        POLICIES,
+        "exchanges.list",
+        "List the policies of queues and exchanges",
+        _policies,
+        list[NamedQueuePolicy],
+    ),
+    Route(
+        "PUT",
+        POLICY,
+        "policies.set",
+        "Create or replace a policy of queues and exchanges",
+        _set_policy,
+        body=QueuePolicySettings,
+        query=QueuePolicyKind,
+    ),
+    Route(
+        "DELETE",
+        POLICY,
+        "policies.set",
+        "Delete a policy of queues and exchanges",
+        _delete_policy,
+        query=QueuePolicyKind,
+    ),
+    Route(
+        "GET",
+        DEFAULTS,
+        "exchanges.list",
+        "Get the defaults of queues",
+        _defaults,
+        QueueDefaultSettings,
+    ),
+    Route(
+        "PUT",
+        DEFAULTS,
+        "policies.set",
+        "Replace the defaults of queues",
+        _set_defaults,
+        body=QueueDefaultSettings,
     ),
 )

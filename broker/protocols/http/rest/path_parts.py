@@ -37,6 +37,7 @@ PARTS: Final[dict[str, Part]] = {
     "exchange": Part(str, "Name of an exchange"),
     "queue": Part(str, "Name of a queue"),
     "role": Part(str, "Name of a role"),
+    "queuePolicy": Part(str, "Name of a policy of queues and exchanges"),
     "user": Part(str, "Name of a stored user, without its tenant"),
     "accessKey": Part(str, "An access key of a stored user"),
     "connection": Part(str, "Id of a connection, from the list of connections"),

@@ -67,7 +67,10 @@ def get(
 def create(
     exchange: Exchange,
     kind: Annotated[
-        str, typer.Option("--type", help="direct, fanout, topic, headers or x-delayed-message.")
+        str,
+        typer.Option(
+            "--type", help="direct, fanout, topic, headers, x-consistent-hash or x-delayed-message."
+        ),
     ] = "direct",
     auto_delete: Annotated[
         bool, typer.Option("--auto-delete", help="Delete it with its last binding.")

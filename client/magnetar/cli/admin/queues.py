@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from magnetar.admin.exchange_values import QueueDefaults, QueuePolicy
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -16,6 +17,8 @@ app = typer.Typer(
     help="Manage the queues that exchanges route to.", no_args_is_help=True, rich_markup_mode=None
 )
 Queue = Annotated[str, typer.Argument(metavar="QUEUE", help="Name of the queue.")]
+PolicyName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the policy.")]
+Operator = Annotated[bool, typer.Option("--operator", help="It is an operator policy.")]
 
 
 @app.command("list")
@@ -106,3 +109,97 @@ def delete(
             queue, if_unused=if_unused, if_empty=if_empty, namespace=namespace
         )
     typer.echo(f"deleted the queue and {counted(count, 'message')}")
+
+
+@app.command()
+@with_json_switch
+def policies(
+    namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the policies of queues and exchanges."""
+    with administration(url) as admin:
+        found = admin.queues.policies(namespace=namespace)
+    if output.structured:
+        dump(output, found)
+    else:
+        table(plain(found), "no policies")
+
+
+@app.command("set-policy")
+def set_policy(
+    name: PolicyName,
+    pattern: Annotated[
+        str, typer.Argument(metavar="PATTERN", help="Regular expression to search names for.")
+    ],
+    rules: Annotated[
+        list[str], typer.Argument(metavar="KEY=VALUE...", help="Rules, such as max-length=1000.")
+    ],
+    apply_to: Annotated[
+        str,
+        typer.Option(help="all, queues, classic_queues, quorum_queues, exchanges or streams."),
+    ] = "all",
+    priority: Annotated[
+        int, typer.Option(help="The matching policy with the highest applies.")
+    ] = 0,
+    operator: Operator = False,
+    namespace: NamespaceOption = "public/default",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Create or replace a policy. It applies to existing queues and their messages at once.
+
+    \b
+    magnetar admin queues set-policy retry '^jobs' dead-letter-exchange=failed
+    """
+    policy = QueuePolicy(name, pattern, parse_table(rules), apply_to, priority, operator)
+    with administration(url) as admin:
+        admin.queues.set_policy(policy, namespace=namespace)
+
+
+@app.command("delete-policy")
+def delete_policy(
+    name: PolicyName,
+    operator: Operator = False,
+    namespace: NamespaceOption = "public/default",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Delete a policy."""
+    with administration(url) as admin:
+        admin.queues.delete_policy(name, is_operator=operator, namespace=namespace)
+
+
+@app.command()
+@with_json_switch
+def defaults(
+    namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show the defaults of a namespace's queues."""
+    with administration(url) as admin:
+        found = admin.queues.defaults(namespace=namespace)
+    if output.structured:
+        dump(output, found)
+    else:
+        record(plain(found))
+
+
+@app.command("set-defaults")
+def set_defaults(
+    queue_type: Annotated[
+        str, typer.Option(help="classic or quorum, for declarations without a type.")
+    ] = "",
+    delivery_limit: Annotated[
+        int | None, typer.Option(help="How often a message may return to a quorum queue.")
+    ] = None,
+    consumer_timeout_ms: Annotated[
+        int | None, typer.Option(help="How long an AMQP consumer may hold a message.")
+    ] = None,
+    namespace: NamespaceOption = "public/default",
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Replace the defaults of a namespace's queues. Those that you leave out are turned off."""
+    wanted = QueueDefaults(queue_type, delivery_limit, consumer_timeout_ms)
+    with administration(url) as admin:
+        admin.queues.set_defaults(wanted, namespace=namespace)

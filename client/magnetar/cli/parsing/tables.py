@@ -9,7 +9,7 @@ from typing import Any
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 
-_TEXTS = ("alternate-exchange", "x-dead-letter-exchange", "x-dead-letter-routing-key")
+_TEXTS = ("alternate-exchange", "dead-letter-exchange", "dead-letter-routing-key", "hash-header")
 
 
 def parse_table(pairs: Iterable[str] | None) -> dict[str, Any]:
@@ -20,7 +20,9 @@ def parse_table(pairs: Iterable[str] | None) -> dict[str, Any]:
         if not (name and equals) or name in table:
             raise InvalidArgument(f"invalid {quoted(pair)}; give NAME=VALUE, and each name once")
         try:
-            table[name] = text if name in _TEXTS else json.loads(text, parse_constant=str)
+            table[name] = (
+                text if name.removeprefix("x-") in _TEXTS else json.loads(text, parse_constant=str)
+            )
         except (ValueError, RecursionError):
             table[name] = text
     return table

@@ -178,6 +178,15 @@ async def test_rest(nodes, boss, caplog):
         assert (await call("GET", "exchanges", "/f"))[1]["type"] == "fanout"
         for kind, count in [("exchanges", 8), ("queues", 2), ("bindings", 2)]:
             assert len((await call("GET", kind))[1][kind]) == count
+        policy = {"pattern": "^c", "definition": {"max-length": 9}, "applyTo": "queues"}
+        assert (await call("PUT", "queue-policies", "/p?isOperator=true", **policy))[0] == 204
+        listed = policy | {"name": "p", "priority": 0, "isOperator": True}
+        assert await call("GET", "queue-policies") == (200, [listed])
+        assert (await call("GET", "queues", "/c%2Fd"))[1]["queue"]["operatorPolicy"] == "p"
+        assert (await call("DELETE", "queue-policies", "/p"))[0] == 404
+        assert (await call("DELETE", "queue-policies", "/p?isOperator=true"))[0] == 204
+        assert (await call("PUT", "queue-defaults", deliveryLimit=20))[0] == 204
+        assert (await call("GET", "queue-defaults"))[1]["deliveryLimit"] == 20
         assert (await call("DELETE", "queues", "/c%2Fd?ifEmpty=true"))[0] == 409
         assert await call("POST", "queues", "/c%2Fd/purge") == (200, {"messages": 1})
         assert (await call("POST", "exchanges", "/f/unbind", destination="c/d"))[0] == 204

@@ -5,6 +5,7 @@ import pytest
 from broker.features.queues import requests
 from broker.features.queues.routing.names import topology_topic
 from magnetar import ConsumerType, errors
+from magnetar.admin.acl_values import Acl
 from magnetar.admin.exchange_values import QueueDefaults, QueuePolicy
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
@@ -49,6 +50,7 @@ async def test_policies_apply_to_queues_that_are_not_loaded(boss):
     assert (await queues.get("length", **IN)).messages == 4
 
 
+@pytest.mark.extended
 async def test_a_policy_outlasts_its_coordinator_and_the_owner_of_its_queue(boss):
     await fill(boss, "q", 0)
     await boss.admin.queues.set_policy(QueuePolicy("p", "^q", {"max-length": 3}), **IN)
@@ -101,13 +103,23 @@ async def test_a_refused_call_changes_nothing(nodes, boss, monkeypatch):
     async with client(nodes[0], "app") as app:
         with pytest.raises(errors.Unauthorized):
             await app.admin.queues.set_policy(valid, **IN)
+    await boss.admin.exchanges.create("hash", "x-consistent-hash", **IN)
+    for dry_run in (True, False):
+        with pytest.raises(errors.InvalidArgument, match="weight"):
+            await boss.admin.exchanges.bind("hash", "a/b", "key", dry_run=dry_run, **IN)
     with monkeypatch.context() as patch:
         patch.setattr(requests, "QUEUE_POLICIES", 1_000)
         for call in [
             lambda: queues.set_policy(valid, **IN),
             lambda: queues.set_defaults(QueueDefaults("quorum"), **IN),
+            lambda: boss.admin.exchanges.create("h", "x-consistent-hash", **IN),
             lambda: queues.create("q", arguments={"x-overflow": "reject-publish-dlx"}, **IN),
         ]:
             with pytest.raises(errors.NotSupported, match=r"0\.3\.0"):
                 await call()
     assert (await queues.policies(**IN), await queues.defaults(**IN)) == ((), QueueDefaults())
+    async with client(nodes[0], "root") as root:
+        denial = Acl("User:boss", "write", "topic", "secret", permission="deny")
+        await root.admin.acls.create("shop/sales", [denial])
+    with pytest.raises(errors.Unauthorized):
+        await queues.set_policy(QueuePolicy("p", "", TO_DEAD), **IN)
