@@ -1615,12 +1615,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="queues",
     ),
     _mutant(
-        "queues_policies_without_lease",
-        "Q7: an owner without a lease drops messages by the policies that it knew last",
+        "queues_old_policy_kept",
+        "Q7: an owner goes on dropping messages by a policy that was removed",
         (
             "broker/features/queues/owned_queue.py",
-            "        self._adopt((await self._owners.topology(self._namespace)).policies)\n",
-            "        self._adopt(self._owners.current_policies(self._namespace))\n",
+            "if policies is self._policies:",
+            "if policies is self._policies or self._queue.rules.limits_length:",
         ),
         workload="queues",
     ),

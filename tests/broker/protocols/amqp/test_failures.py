@@ -19,6 +19,7 @@ from broker.settings import AmqpLimits, BrokerLimits, ExchangeLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from magnetar import Client, ConsumerType
+from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
 from metadata.levels import LEVEL
 from tests.broker.machine import machine
@@ -582,3 +583,38 @@ async def test_queues_wait_until_every_broker_can_read_them(cluster, monkeypatch
 
     with pytest.raises(Closed, match="upgraded"):
         await raw.declare("q")
+
+
+async def test_an_owner_that_has_missed_a_policy_discards_nothing(cluster, raw, monkeypatch):
+    monkeypatch.setattr("broker.features.queues.coordinator.POLICY_WAIT_S", 0)
+    sdk = await cluster.sdk()
+    await raw.declare("dead")
+    await sdk.admin.queues.set_policy(QueuePolicy("p", "^q$", {"max-length": 1}))
+    await sdk.publish("", "q", b"rejected")
+    owner, topic = cluster.loaded("q")
+    other = await cluster.add()
+    held = await raw.get("q", no_ack=False)
+    cut_off = owner.broker.parts.router.follower("public/default")
+    to_dead = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cut_off, "received", lambda _response: None)
+        patch.setattr(cut_off, "send", lambda _request: None)
+        async with Client(f"magnetar://{other.address}") as admin:
+            await admin.admin.queues.set_policy(QueuePolicy("p", "^q$", to_dead))
+        raw.send(Method.BASIC_REJECT, held.tag, False)
+        async with await sdk.create_producer("q") as producer:
+            for body in (b"a", b"b"):
+                await producer.send(body)
+        queue = topic.features.open(Queues).own
+        await eventually(lambda: queue.dead_letters.is_busy)
+        enforcing = asyncio.create_task(queue.enforce_length())
+        await queue.subscription.flushed()
+    await cluster.reload("__exchanges", "unload")
+    await enforcing
+
+    async def has_arrived():
+        return await raw.count("dead") == 1
+
+    await eventually(has_arrived)
+    assert await raw.count("q") == 2
