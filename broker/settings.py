@@ -701,7 +701,8 @@ class BrokerLimits:
         10_000_000,
         "Maximum number of entries with unacknowledged messages per subscription. At the limit,"
         " no new messages are delivered. An exclusive subscription without a limit on"
-        " unacknowledged messages continues, and redelivers from its cursor after a reconnect.",
+        " unacknowledged messages continues, and redelivers from its cursor after a reconnect."
+        " A queue may have five times as many.",
         section="Subscriptions",
     )
     look_ahead_messages: int = setting(

@@ -266,7 +266,8 @@ class TopicPolicies:
     max_message_size_bytes: int = _setting(
         5 * MIB,
         "Maximum size of a batch as transmitted, and of a message before compression. At most"
-        " 8 MiB apply until ten minutes after the last broker of release 0.3 has stopped.",
+        " 8 MiB apply until ten minutes after the last broker of release 0.3 has stopped. From then"
+        " on, queues accept 16 MiB from their exchanges unless it is set.",
         minimum=KIB,
         maximum=MAX_MESSAGE_SIZE_BYTES,
     )
@@ -382,14 +383,15 @@ class TopicPolicies:
     )
     max_unacked_messages_per_consumer: int = _setting(
         50_000,
-        "Unacknowledged messages above which a consumer gets no more; 0 or -1 means no limit.",
+        "Unacknowledged messages above which a consumer gets no more; 0 or -1 means no limit. A"
+        " queue's default is 500,000.",
         minimum=UNLIMITED,
         maximum=INT64_MAX,
     )
     max_unacked_messages_per_subscription: int = _setting(
         200_000,
         "Unacknowledged messages of all consumers together above which a subscription"
-        " delivers no new ones; 0 or -1 means no limit.",
+        " delivers no new ones; 0 or -1 means no limit. A queue's default is 500,000.",
         minimum=UNLIMITED,
         maximum=INT64_MAX,
     )
@@ -547,6 +549,8 @@ class TopicPolicies:
 
     This field is computed, and cannot be set as a policy.
     """
+    set_anywhere: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
+    """The names of the policies that are set at some level. This field is computed too."""
     keeps_unsubscribed: bool = False
     """Whether messages are kept regardless of retention while the topic has no subscription.
 
@@ -660,7 +664,12 @@ class TopicPolicies:
             kept_by_size=by_size,
             deduplication_is_set="deduplication" in changes,
             set_for_topic=set_for_topic,
+            set_anywhere=self.set_anywhere.union(changes),
         )
+
+    def is_default(self, name: str) -> bool:
+        """Return whether a policy has its default value, and is not set to that either."""
+        return name not in self.set_anywhere and getattr(self, name) == _BY_NAME[name].default
 
 
 def _settings() -> Iterable[Setting]:

@@ -405,6 +405,7 @@ class BrokerParts:
             router,
             lambda: frozenset(one.incarnation for one in self.directory.all()),
             self.schemas.check_no_schema,
+            self._common_level,
         )
         self.features.add(Queues, lambda topic: Queues(topic, shared))
         acceptor = QueueAcceptor(self.locator, self.topic_lifecycle, self._common_level)

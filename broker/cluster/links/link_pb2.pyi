@@ -431,7 +431,7 @@ class Response(_message.Message):
     """For `append`, how many of the first messages are stored."""
     consumers: _builtins.int
     max_batch_bytes: _builtins.int
-    """For `open`."""
+    """For `open` and `append`."""
     version: _builtins.int
     consumer: _builtins.int
     dead_letter_problem: _builtins.str

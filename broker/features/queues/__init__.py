@@ -13,6 +13,7 @@ docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 - `owned_queue`: a queue's rules, consumers and timers.
 - `queue_session`: serves the requests of one link to a queue.
 - `length`: counts the messages of a queue, and enforces its limits.
+- `limits`: the limits that are higher for a queue than for other topics.
 - `dead_letters`: publishes rejected, expired and delayed messages to an exchange.
 - `records`: the state records of a topology and of a queue.
 - `exchanges`: the side of the broker to which a client is connected.

@@ -14,6 +14,7 @@ from broker.cluster.links.session import LinkSession
 from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.queues.length import QueueLength
+from broker.features.queues.limits import max_batch_bytes, unacknowledged_limits
 from broker.features.queues.records import QueueStore
 from broker.features.queues.routing.message import ZERO_TTL_MS
 from broker.features.queues.routing.policies import Policies
@@ -66,6 +67,7 @@ class OwnedQueue:
         """The rules by which the waiting messages were last checked."""
         self.clock = context.clock
         self.check_no_schema = context.check_no_schema
+        self._level = context.level
         self._namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
@@ -159,6 +161,11 @@ class OwnedQueue:
             self.subscription.policies_changed()
             self.subscription.wake()
 
+    @property
+    def max_batch_bytes(self) -> int:
+        """The size of the largest batch that a link may append."""
+        return max_batch_bytes(self.host.policies, self._level())
+
     def follow_policies(self) -> None:
         """Apply the topic's policies, combined with the queue's rules, to the subscription."""
         self._overrides = self._new_overrides()
@@ -181,6 +188,7 @@ class OwnedQueue:
             message_ttl_ms=min(ttls_ms, default=0),
             dead_letter_expired=base.dead_letter_expired or may_have_exchange,
             priority_dispatch=base.priority_dispatch or bool(rules.max_priority),
+            **unacknowledged_limits(base),
         )
         max_deliveries = 0 if rules.delivery_limit is None else rules.delivery_limit + 1
         applied = self._applied

@@ -82,7 +82,7 @@ class QueueSession:
         match request.WhichOneof("kind"):
             case "open":
                 return pb.Response(
-                    max_batch_bytes=self._queue.host.policies.max_message_size_bytes,
+                    max_batch_bytes=self._queue.max_batch_bytes,
                     counts_publishers=self._counts_publishers,
                 )
             case "append":
@@ -157,7 +157,7 @@ class QueueSession:
                 self._stored_through = first + end - 1
         with suppress(MagnetarError):  # the timer tries again
             await queue.enforce_length()
-        return pb.Response(messages=end)
+        return pb.Response(messages=end, max_batch_bytes=queue.max_batch_bytes)
 
     async def _open_producer(self) -> OwnProducer:
         host = self._queue.host
@@ -177,6 +177,7 @@ class QueueSession:
             if host.standby:
                 return InvalidArgument(f"{host.name}: {host.standby}")
             if host.has_memory_for(len(batch)):
+                producer.session.own_max_bytes = self._queue.max_batch_bytes
                 return await producer.store(batch)
             if (refusal := await host.spill(len(batch))) is not None:
                 return refusal

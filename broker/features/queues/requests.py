@@ -24,6 +24,7 @@ from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
+from broker.features.queues.limits import max_body_bytes
 from broker.features.queues.routing.deaths import as_published
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
@@ -106,7 +107,8 @@ class ExchangeRequests:
         """Return the namespace's limit on the size of a message. Raises TopicNotFound."""
         namespace_resource(namespace)
         await self._access.check(principal, "cluster.get", Resource())
-        return (await self._resolver.resolve(topology_topic(namespace))).max_message_size_bytes
+        policies = await self._resolver.resolve(topology_topic(namespace))
+        return max_body_bytes(policies, self._context.level())
 
     async def topology(self, principal: Principal, namespace: str) -> Topology:
         """Return the current topology. Use it only until the next `await`, and do not change it."""

@@ -1,4 +1,4 @@
-"""Assembles a channel's messages from their frames, routes them, and confirms them in order."""
+"""Assembles a channel's messages from their frames, routes them, and confirms them."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ from magnetar.errors import InvalidArgument, MagnetarError
 
 BLOCKED_AFTER_S: Final = 2.0
 """How long a publisher waits before it is told that it is blocked."""
+IN_ORDER_S: Final = 0.25
+"""How long a confirm waits for earlier ones, whose queue may be blocked, to be sent with them."""
 OUTCOME_BYTES: Final = 100
-"""What a stored message adds to `pending_bytes` while its confirm waits for an earlier one."""
+"""What a stored message adds to `pending_bytes` until all earlier ones are stored."""
 PERMITTED_S: Final = 1.0
 MAX_PERMITTED: Final = 1_000
 _REPLY_TO: Final = REPLY_TO.encode()
@@ -57,6 +59,8 @@ class Publishing:
         self._first_tag: int | None = None
         """In confirm mode, the number of the message with tag 1."""
         self._outcomes: dict[int, MagnetarError | None] = {}
+        self._confirmed_early: set[int] = set()
+        self._early_timer: asyncio.TimerHandle | None = None
         self._is_confirming = self._is_closed = False
         self._failure: MagnetarError | None = None
         self._permitted: set[tuple[str, ...]] = set()
@@ -77,6 +81,8 @@ class Publishing:
     def close(self) -> None:
         """Drop the incomplete message and the open transaction, and send no more confirms."""
         self._is_closed, self.incoming = True, None
+        if self._early_timer is not None:
+            self._early_timer.cancel()
         self._client.waits_until_stored.pop(self._number, None)
         self.roll_back()
 
@@ -219,14 +225,30 @@ class Publishing:
 
     def _confirm(self) -> None:
         self._is_confirming, unanswered = False, self._confirmed
-        while self._confirmed + 1 in self._outcomes:
-            self._confirmed = number = self._confirmed + 1
+        outcomes, early = self._outcomes, self._confirmed_early
+        while (number := self._confirmed + 1) in outcomes or number in early:
+            self._confirmed = number
             self._client.pending_bytes -= OUTCOME_BYTES
-            if (error := self._outcomes.pop(number)) is not None:
+            if (error := outcomes.pop(number, None)) is not None or number in early:
                 self._answer(unanswered, number - 1, Method.BASIC_ACK)
-                self._refused(unanswered := number, error)
+                early.discard(unanswered := number)
+                if error is not None:
+                    self._refused(number, error)
         self._answer(unanswered, self._confirmed, Method.BASIC_ACK)
+        if outcomes and self.confirms and not (self._early_timer or self._is_closed):
+            loop = asyncio.get_running_loop()
+            self._early_timer = loop.call_later(IN_ORDER_S, self._confirm_early)
         self._client.changed.wake()
+
+    def _confirm_early(self) -> None:
+        """Confirm messages one by one, although earlier ones are still waiting for their queues."""
+        outcomes, self._outcomes, self._early_timer = self._outcomes, {}, None
+        self._confirmed_early.update(outcomes)
+        for number, error in sorted(outcomes.items()):
+            if error is None:
+                self._answer(number - 1, number, Method.BASIC_ACK)
+            else:
+                self._refused(number, error)
 
     def _answer(self, after: int, last: int, method: Method, *more: bool) -> None:
         if self._first_tag is not None and last >= max(after + 1, self._first_tag):

@@ -42,6 +42,8 @@ from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 NO_BOUND = 1 << 62
+QUEUE_ENTRIES_FACTOR = 5
+"""A queue may have this many times `in_flight_entries`: its messages often have an entry each."""
 
 
 class Piece(NamedTuple):
@@ -270,7 +272,8 @@ class Sender:
     def _at_flight_bound(self) -> bool:
         """Return whether the limit on in-flight and waiting entries is reached."""
         entries = len(self.in_flight.entries) + len(self.waiting.entries)
-        return entries >= self.limits.in_flight_entries and not self._may_untrack
+        limit = self.limits.in_flight_entries * (QUEUE_ENTRIES_FACTOR if self.is_queue else 1)
+        return entries >= limit and not self._may_untrack
 
     def at_look_ahead_bound(self) -> bool:
         """Return whether `look_ahead_messages` messages are queued behind blocked keys."""

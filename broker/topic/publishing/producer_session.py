@@ -101,6 +101,7 @@ class ProducerSession:
         "on_outdated",
         "on_pace",
         "outdated",
+        "own_max_bytes",
         "producer_epoch",
         "protocol",
         "schema_version",
@@ -168,6 +169,8 @@ class ProducerSession:
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""
         self.keeps_partition = False
+        self.own_max_bytes = 0
+        """If not 0, it replaces the policy `max_message_size_bytes` for this producer."""
         self.limits_payloads = True
         """Whether a `max_message_size_bytes` below the default also applies before compression."""
         self.outdated = False

@@ -475,7 +475,7 @@ class Publishing:
         header = parse_header(batch)
         receipt = Receipt(header.first_sequence_id, header.count)
         session.expect(receipt, batch)
-        max_bytes = self._host.policies.max_message_size_bytes
+        max_bytes = session.own_max_bytes or self._host.policies.max_message_size_bytes
         if len(batch) > max_bytes:
             self._refuse(
                 session,

@@ -14,7 +14,7 @@ from broker.features.queues.routing.values import Queue
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import take_batch
 from magnetar.abridge import quoted
-from magnetar.errors import BacklogQuotaExceeded, MagnetarError, ProducerBusy
+from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge, ProducerBusy
 
 MAX_BATCH_BYTES: Final = 128 << 10
 
@@ -140,12 +140,17 @@ class Appender:
     ) -> None:
         if isinstance(response, Response):
             self._counts_publishers = response.counts_publishers
+            self._topic_max_bytes = response.max_batch_bytes or self._topic_max_bytes
         if new is not None and self._counts_publishers and not isinstance(response, ProducerBusy):
             if new.is_closed:
                 self.remove(new)
             else:
                 self._counted.add(new)
                 new.counted_by[self] = None
+        if isinstance(response, MessageTooLarge) and len(taken) > 1:  # the limit was lowered
+            self._topic_max_bytes = sum(one.size_bytes for one in taken) // 2
+            self._waiting.extendleft(reversed(taken))
+            taken = []
         self._finish(taken, response)
 
     def _finish(self, taken: list[_Waiting], response: Response | MagnetarError) -> None:

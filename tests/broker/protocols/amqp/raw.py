@@ -37,6 +37,7 @@ class Raw:
         self.deliveries: deque[Delivery] = deque()
         self.notices: list[Method] = []
         self.published = self.answered = 0
+        self.answered_early: set[int] = set()
         self.refused: list[int] = []
 
     def send(self, method: Method, *values) -> None:
@@ -69,12 +70,7 @@ class Raw:
                 case Method.BASIC_GET_OK:
                     return Delivery(*values[:2], await self._message(*values[2:4]))
                 case Method.BASIC_ACK | Method.BASIC_NACK:
-                    assert values[0] > self.answered and (
-                        values[1] or values[0] == self.answered + 1
-                    )
-                    if method is Method.BASIC_NACK:
-                        self.refused += range(self.answered + 1, values[0] + 1)
-                    self.answered = values[0]
+                    self._answered(values[0], values[1], method)
                 case Method.BASIC_RETURN:
                     self.notices.append(method)
                     await self._message(*values[2:])
@@ -83,6 +79,19 @@ class Raw:
                 case _:
                     return values
         return None
+
+    def _answered(self, tag: int, is_multiple: bool, method: Method) -> None:
+        early = self.answered_early
+        assert tag > self.answered and tag not in early
+        tags = [
+            x for x in range(self.answered + 1 if is_multiple else tag, tag + 1) if x not in early
+        ]
+        if method is Method.BASIC_NACK:
+            self.refused += tags
+        early.update(tags)
+        while self.answered + 1 in early:
+            self.answered += 1
+            early.remove(self.answered)
 
     async def response(self):
         while (found := await self.read()) is None:
@@ -110,6 +119,7 @@ class Raw:
         await self.call(Method.CHANNEL_OPEN, "")
         await self.call(Method.CONFIRM_SELECT, False)
         self.published = self.answered = 0
+        self.answered_early.clear()
 
     async def declare(self, name: str, *, exclusive=False, auto_delete=False, **arguments) -> str:
         """Declare a durable queue. The argument `max_length` becomes `x-max-length`."""
@@ -143,7 +153,7 @@ class Raw:
         """Wait for the confirms of all publishes, and return the tags of the refused ones."""
         await self.until(lambda: self.answered == self.published)
         refused, self.refused = self.refused, []
-        return refused
+        return sorted(refused)
 
     async def publish(self, key: str, *bodies: bytes, **options) -> None:
         self.start_publishing(key, *bodies, **options)

@@ -230,6 +230,9 @@ async def test_a_full_queue_does_not_hold_up_the_delayed_messages_of_others(raw,
 
 
 async def test_a_dead_letter_that_its_headers_make_too_large_waits_alone(cluster, raw):
+    admin = (await cluster.sdk()).admin
+    await admin.policies.set({"max_message_size_bytes": 100_000}, namespace="public/default")
+    await eventually(lambda: cluster.loaded("q")[1].policies.max_message_size_bytes, 100_000)
     await raw.declare("r", max_length=0, dead_letter_exchange="", dead_letter_routing_key="q")
     topic = cluster.loaded("r")[1]
     await raw.publish("r", bytes(topic.policies.max_message_size_bytes - 200))
