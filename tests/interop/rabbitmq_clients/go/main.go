@@ -58,7 +58,8 @@ func main() {
 	binding := must(api.ListQueueBindingsBetween(host, "events", "jobs"))[0]
 	same(binding.PropertiesKey, must(url.PathUnescape(path.Base(location))))
 	message := hole.PublishOptions{
-		RoutingKey: "a/b.c", Payload: "job", PayloadEncoding: "string", Properties: map[string]any{},
+		RoutingKey: "a/b.c", Payload: "job", PayloadEncoding: "string",
+		Properties: map[string]any{"delivery_mode": 2},
 	}
 	same(must(api.PublishToExchange(host, "events", message)).Routed, "true")
 	same(must(api.PagedListQueuesWithParametersIn(host, url.Values{"page": {"1"}})).ItemCount, "1")
