@@ -38,13 +38,14 @@ ByRole = Mapping[str, PatternPermission]
 def matches(pattern: str, name: str) -> bool:
     """Return whether a pattern matches anywhere in a name. An empty or invalid one does not."""
     try:
-        return bool(pattern) and _matcher(pattern)(name)
+        return bool(pattern) and name_matcher(pattern)(name)
     except re2.error:
         return False
 
 
 @lru_cache(maxsize=MAX_COMPILED)
-def _matcher(pattern: str) -> Callable[[str], bool]:
+def name_matcher(pattern: str) -> Callable[[str], bool]:
+    """Return a function that tells whether a name contains a match. Raises `re2.error`."""
     if found := _EXCLUSION.fullmatch(pattern):
         excluded, rest = _compiled(found[1]), _compiled(found[2])
         return lambda name: not excluded.match(name) and bool(rest.match(name))
@@ -70,7 +71,7 @@ def check_permission(permission: PatternPermission) -> None:
                 f"the {kind} pattern has {size:,} bytes; use at most {MAX_PATTERN_BYTES:,}"
             )
         try:
-            _matcher(pattern)
+            name_matcher(pattern)
         except re2.error:
             raise InvalidArgument(
                 f"invalid {kind} pattern {quoted(pattern)}; use RE2's syntax, which has no"

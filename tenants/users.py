@@ -101,6 +101,16 @@ def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
     return unique
 
 
+def check_user(name: str, password: str, groups: Iterable[str], imported_hash: str) -> None:
+    """Raise InvalidArgument if `UserAdministration.create` would refuse one of these values."""
+    user_name(name)
+    _checked_groups(groups)
+    if imported_hash:
+        passwords_of(imported_hash)
+    else:
+        check_password(password)
+
+
 def user_info(record: UserRecord) -> UserInfo:
     """Return what an administrator may see of a user."""
     mechanisms = tuple(one.mechanism for first in record.passwords[:1] for one in first.verifiers)

@@ -165,6 +165,8 @@ RULES: Final[Mapping[str, Need]] = {
     "queues.declare": Need.USE,
     "queues.purge": Need.CONSUME,
     "queues.delete": Need.CONSUME,
+    "definitions.import": Need.ROLE,  # both then authorize each item
+    "definitions.export": Need.ROLE,
     "ledgers.list": Need.CLUSTER,
     "ledgers.adopt": Need.CLUSTER,
     "ledgers.drop": Need.CLUSTER,

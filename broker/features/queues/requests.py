@@ -309,19 +309,6 @@ class ExchangeRequests:
     ) -> None:
         """Check a declaration's permissions and values, and that its topic may be used."""
         await self.check_declaration(principal, namespace, wanted, is_generated=is_generated)
-        """Check a declaration's permissions and values."""
-        if not is_generated:
-            _check_not_reserved("a queue", wanted.name, GENERATED_PREFIX)
-        await self._on_queue(principal, "queues.declare", namespace, wanted.name)
-        _check_arguments(wanted.arguments)
-        if wanted.declared.overflow == "reject-publish-dlx":
-            self._check_level("reject-publish-dlx")
-        if (exchange := wanted.rules.dead_letter_exchange) is not None:
-            await self._on_queue(principal, CONSUME, namespace, wanted.name)
-            key = wanted.rules.dead_letter_routing_key
-            await self._may_publish(principal, namespace, exchange, key)
-            if exchange:
-                await self._check_any_queue(principal, namespace)
         async with self.in_time():
             topic = named_topic(namespace, wanted.name)
             if wanted.is_temporary:
@@ -346,6 +333,8 @@ class ExchangeRequests:
         pattern = ANY_PATTERN if wanted.name.startswith(REPLY_PREFIX) else ""
         await self._on_queue(principal, "queues.declare", namespace, wanted.name, pattern)
         _check_arguments(wanted.arguments)
+        if wanted.declared.overflow == "reject-publish-dlx":
+            self._check_level("reject-publish-dlx")
         if (exchange := wanted.rules.dead_letter_exchange) is None:
             return
         found = (await self._declared(namespace)).active(wanted.name) if self._access.on else None

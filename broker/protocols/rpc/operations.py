@@ -142,6 +142,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "SetQueuePolicy": "policies.set",
     "DeleteQueuePolicy": "policies.set",
     "SetQueueDefaults": "policies.set",
+    "ImportDefinitions": "definitions.import",
+    "ExportDefinitions": "definitions.export",
     "PublishToExchange": PRODUCE,
     "Diagnose": "cluster.diagnose",
     "ListTopicUsage": "cluster.diagnose",

@@ -29,6 +29,7 @@ Modules, in reading order:
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
 - `queue_view`: the figures of queues and their consumers, from all brokers
+- `definitions`: imports and exports RabbitMQ's definitions
 - `access`: revokes tokens, and lists refused requests
 - `connections`: lists and closes the connections of clients
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore

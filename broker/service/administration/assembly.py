@@ -23,6 +23,9 @@ from broker.service.administration.access import AccessAdministration
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.cluster_view import ClusterView
 from broker.service.administration.connections import ConnectionAdministration
+from broker.service.administration.definitions.exporter import DefinitionsExporter
+from broker.service.administration.definitions.importer import DefinitionsImporter
+from broker.service.administration.definitions.plan import Services
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -131,15 +134,19 @@ def administration_of(
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
     limits = AdministeredLimits(broker, store)
+    permissions = PermissionAdministration(store)
+    patterns = PatternAdministration(store, broker.parts.site.level)
+    exchanges = ExchangeAdministration(broker.exchanges, catalog)
+    services = Services(broker, store, tenants, permissions, patterns, users, exchanges)
     api = AdministrationApi(
         topics,
         here,
         tenants,
         limits,
         NamespaceDeletion(broker, tenants, topics.topics),
-        PermissionAdministration(store),
+        permissions,
         AclAdministration(store, broker.parts.site.level),
-        PatternAdministration(store, broker.parts.site.level),
+        patterns,
         AccessAdministration(broker, store, peer),
         ConnectionAdministration(broker, peer),
         PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
@@ -160,8 +167,10 @@ def administration_of(
         broker.offset_mirror,
         broker.shares,
         broker.transaction_router,
-        ExchangeAdministration(broker.exchanges, catalog),
+        exchanges,
         QueueView(broker.exchanges, routing),
+        DefinitionsImporter(services),
+        DefinitionsExporter(services),
         RoutedHalfMessages(routing),
         users,
         clock,

@@ -22,6 +22,8 @@ from broker.schemas.registry import SchemaRegistry
 from broker.service.administration.access import AccessAdministration
 from broker.service.administration.cluster_view import ClusterView
 from broker.service.administration.connections import ConnectionAdministration
+from broker.service.administration.definitions.exporter import DefinitionsExporter
+from broker.service.administration.definitions.importer import DefinitionsImporter
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -90,6 +92,8 @@ class AdministrationApi:
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
     queue_view: QueueView
+    importer: DefinitionsImporter
+    exporter: DefinitionsExporter
     half_messages: RoutedHalfMessages
     users: UserAdministration
     clock: Clock

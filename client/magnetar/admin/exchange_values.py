@@ -25,6 +25,8 @@ QUEUE_ARGUMENTS: Final = (
     "x-single-active-consumer",
 )
 """The arguments that a queue can have."""
+MAX_DEFINITIONS_BYTES: Final = 32 << 20
+"""The size of the definitions in one import or export, as JSON without spaces."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from magnetar.admin.codec import read, table_text
-from magnetar.admin.exchange_values import BindingInfo, ExchangeInfo
+from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES, BindingInfo, ExchangeInfo
 from magnetar.admin.topology_pages import NAMESPACE, all_pages
 from magnetar.admin.transport import Transport, invoke
+from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -220,3 +222,67 @@ class Exchanges:
             headers=table_text(headers),
         )
         return tuple((await invoke(self._transport, "RouteMessage", request, pb.NamesReply)).names)
+
+    async def import_definitions(
+        self,
+        definitions: Mapping[str, Any],
+        *,
+        vhosts: Mapping[str, str] | None = None,
+        dry_run: bool = False,
+    ) -> dict[str, Any]:
+        """Import RabbitMQ's virtual hosts, users, permissions, policies, exchanges and queues.
+
+        Everything is checked before the first change. It is safe to repeat an import.
+
+        Args:
+            definitions: The parsed output of `rabbitmqctl export_definitions`.
+            vhosts: Other namespaces for virtual hosts. An empty one leaves the virtual host out.
+            dry_run: Only check and report.
+
+        Returns:
+            The report, with the keys `namespaces`, `users`, `administrators`, `left_out` and
+            `notes`.
+
+        Raises:
+            InvalidArgument: A value is invalid, or a limit is too low.
+            ResourceExists: A queue or an exchange exists with other settings.
+            NotSupported: A broker runs an older release.
+        """
+        text = json.dumps(definitions, separators=(",", ":"))
+        if len(text) > MAX_DEFINITIONS_BYTES:
+            raise InvalidArgument(
+                f"the definitions have {len(text):,} bytes, and the limit is"
+                f" {MAX_DEFINITIONS_BYTES:,}; export one virtual host at a time"
+            )
+        request = pb.ImportDefinitionsRequest(document=text, vhosts=vhosts, dry_run=dry_run)
+        reply = await invoke(self._transport, "ImportDefinitions", request, pb.DefinitionsReply)
+        report: dict[str, Any] = json.loads(reply.document)
+        request.is_continued = True
+        while remaining := reply.remaining:
+            reply = await invoke(self._transport, "ImportDefinitions", request, pb.DefinitionsReply)
+            if reply.remaining >= remaining:
+                raise OperationTimeout(
+                    f"the import makes no progress, and {reply.remaining:,} changes remain; check"
+                    " whether its queues expire or are deleted, and import again"
+                )
+        return report
+
+    async def export_definitions(self, namespaces: Sequence[str] = ()) -> dict[str, Any]:
+        """Export definitions that RabbitMQ and `import_definitions` can read.
+
+        Args:
+            namespaces: The namespaces, as `tenant/namespace`. None at all means those that the
+                caller administers.
+
+        Returns:
+            The definitions. Only a superuser gets the users' password hashes.
+
+        Raises:
+            ResourceNotFound: A namespace does not exist.
+            InvalidArgument: Two of their tenants have different users with the same name.
+        """
+        names = [namespaces] if isinstance(namespaces, str) else namespaces
+        request = pb.ExportDefinitionsRequest(namespaces=names)
+        reply = await invoke(self._transport, "ExportDefinitions", request, pb.DefinitionsReply)
+        document: dict[str, Any] = json.loads(reply.document)
+        return document

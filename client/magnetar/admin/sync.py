@@ -235,6 +235,8 @@ class Exchanges(_Blocking[AsyncExchanges]):
     unbind = _blocking(AsyncExchanges.unbind)
     bindings = _blocking(AsyncExchanges.bindings)
     route = _blocking(AsyncExchanges.route)
+    import_definitions = _blocking(AsyncExchanges.import_definitions)
+    export_definitions = _blocking(AsyncExchanges.export_definitions)
 
 
 class Queues(_Blocking[AsyncQueues]):

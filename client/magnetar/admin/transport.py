@@ -94,6 +94,8 @@ REPEATABLE = READS | {
     "Unsubscribe",
     "UploadSchema",
     "RegisterSchemaId",
+    "ImportDefinitions",
+    "ExportDefinitions",
     "CreateExchange",
     "CreateBinding",
     "CreateQueue",

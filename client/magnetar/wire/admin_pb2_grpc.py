@@ -514,6 +514,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.RouteRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
                 _registered_method=True)
+        self.ImportDefinitions = channel.unary_unary(
+                '/magnetar.v1.Admin/ImportDefinitions',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ImportDefinitionsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
+                _registered_method=True)
+        self.ExportDefinitions = channel.unary_unary(
+                '/magnetar.v1.Admin/ExportDefinitions',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
+                _registered_method=True)
         self.PublishToExchange = channel.unary_unary(
                 '/magnetar.v1.Admin/PublishToExchange',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PublishToExchangeRequest.SerializeToString,
@@ -1307,9 +1317,22 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def PublishToExchange(self, request, context):
+    def ImportDefinitions(self, request, context):
         """Returns the queues of a message once all have stored it. An unroutable message has none.
+        Checks the whole document, and then creates what is missing. Repeat it while changes remain.
         """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportDefinitions(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PublishToExchange(self, request, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2008,6 +2031,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.RouteMessage,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.RouteRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.SerializeToString,
+            ),
+            'ImportDefinitions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ImportDefinitions,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ImportDefinitionsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.SerializeToString,
+            ),
+            'ExportDefinitions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportDefinitions,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.SerializeToString,
             ),
             'PublishToExchange': grpc.unary_unary_rpc_method_handler(
                     servicer.PublishToExchange,
@@ -4772,6 +4805,60 @@ class Admin:
             '/magnetar.v1.Admin/RouteMessage',
             magnetar_dot_wire_dot_admin__pb2.RouteRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ImportDefinitions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ImportDefinitions',
+            magnetar_dot_wire_dot_admin__pb2.ImportDefinitionsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportDefinitions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExportDefinitions',
+            magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -175,8 +175,12 @@ class AdminStub:
     DeleteBinding: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BindingRequest, _admin_pb2.DoneReply]
     RouteMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RouteRequest, _admin_pb2.NamesReply]
     """Returns the queues that a message would reach."""
+    ImportDefinitions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ImportDefinitionsRequest, _admin_pb2.DefinitionsReply]
+    """Returns the queues of a message once all have stored it. An unroutable message has none.
+    Checks the whole document, and then creates what is missing. Repeat it while changes remain.
+    """
+    ExportDefinitions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]
     PublishToExchange: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]
-    """Returns the queues of a message once all have stored it. An unroutable message has none."""
     ListQueues: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]
     GetQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]
@@ -369,8 +373,12 @@ class AdminAsyncStub(AdminStub):
     DeleteBinding: _aio.UnaryUnaryMultiCallable[_admin_pb2.BindingRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     RouteMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.RouteRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     """Returns the queues that a message would reach."""
+    ImportDefinitions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ImportDefinitionsRequest, _admin_pb2.DefinitionsReply]  # type: ignore[assignment]
+    """Returns the queues of a message once all have stored it. An unroutable message has none.
+    Checks the whole document, and then creates what is missing. Repeat it while changes remain.
+    """
+    ExportDefinitions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]  # type: ignore[assignment]
     PublishToExchange: _aio.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
-    """Returns the queues of a message once all have stored it. An unroutable message has none."""
     ListQueues: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]  # type: ignore[assignment]
     GetQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]  # type: ignore[assignment]
     CreateQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
@@ -1138,12 +1146,28 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         """Returns the queues that a message would reach."""
 
     @_abc_1.abstractmethod
+    def ImportDefinitions(
+        self,
+        request: _admin_pb2.ImportDefinitionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DefinitionsReply, _abc.Awaitable[_admin_pb2.DefinitionsReply]]:
+        """Returns the queues of a message once all have stored it. An unroutable message has none.
+        Checks the whole document, and then creates what is missing. Repeat it while changes remain.
+        """
+
+    @_abc_1.abstractmethod
+    def ExportDefinitions(
+        self,
+        request: _admin_pb2.ExportDefinitionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DefinitionsReply, _abc.Awaitable[_admin_pb2.DefinitionsReply]]: ...
+
+    @_abc_1.abstractmethod
     def PublishToExchange(
         self,
         request: _admin_pb2.PublishToExchangeRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]:
-        """Returns the queues of a message once all have stored it. An unroutable message has none."""
+    ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]: ...
 
     @_abc_1.abstractmethod
     def ListQueues(

@@ -33,7 +33,9 @@ from tests.broker.protocols.rpc.test_multiplex import opening
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {
     ROLES: "cluster.health",
-    ROLES[1:]: "cluster.get cluster.metrics cluster.diagnose schemas.find",
+    ROLES[1:]: """
+        cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
+        definitions.export""",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
         messages.last_ids schedule.count schemas.get schemas.check exchanges.list exchanges.get

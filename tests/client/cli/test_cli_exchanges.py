@@ -6,8 +6,9 @@ from copy import deepcopy
 import pytest
 from typer.testing import CliRunner
 
+from broker.service.administration.definitions.reader import read_definitions
 from magnetar.cli.app import app
-from magnetar.cli.messaging.definitions_file import read_definitions
+from magnetar.cli.messaging.definitions_file import read_document
 from tests.client.cli.test_admin_cli import Shell, shell
 
 __all__ = ["shell"]
@@ -25,11 +26,11 @@ def binding(source, destination):
 DEFINITIONS = {
     "rabbit_version": "3.13.7",
     "users": [{"name": "ada", "password_hash": "hidden"}],
-    "policies": [{"vhost": "/", "name": "ttl", "definition": {"message-ttl": 1}}],
+    "policies": [{"vhost": "/", "name": "ttl", "pattern": "^t", "definition": {"message-ttl": 1}}],
     "vhosts": [{"name": "/"}],
     "exchanges": [
         {"name": "événements", "type": "topic"},
-        {"name": "hash", "type": "x-consistent-hash"},
+        {"name": "hash", "type": "x-modulus-hash"},
     ],
     "queues": [
         {"name": "jobs", "arguments": {"x-max-length": 5, "x-queue-mode": "lazy"}},
@@ -64,6 +65,11 @@ def test_commands(shell: Shell, url):
     assert shell.text("queues purge q --yes") == "deleted 1 message\n"
     shell.text("exchanges unbind h q --argument size=2")
     shell.text("exchanges delete h --if-unused --yes")
+    shell.text("permissions set-patterns ada ^a ^b ^c")
+    patterns = {"role": "ada", "configure": "^a", "write": "^b", "read": "^c"}
+    assert shell.json("permissions list-patterns") == [patterns]
+    shell.text("permissions delete-patterns ada")
+    assert shell.json("permissions list-patterns") == []
     shell.text("queues delete q --yes")
     assert shell.json("queues list") == []
 
@@ -81,11 +87,6 @@ def test_an_import_is_checked_first_and_lists_what_it_leaves_out(shell: Shell, u
         ("queues", {"name": "old", "auto_delete": True}, "inequivalent"),
         ("queues", {"name": "jobs"}, "two definitions"),
         ("queues", {"name": "q", "durable": "yes"}, "queues[2]: durable"),
-        (
-            "queues",
-            {"name": "q", "vhost": "none"},
-            "`magnetar admin namespaces create public/none`",
-        ),
         ("queues", {"name": "q", "vhost": "a b"}, "--vhost"),
         ("bindings", binding("événements", "none"), "'none'"),
         ("bindings", binding("amq.match", "jobs") | {"arguments": {"x-match": "x"}}, "x-match"),
@@ -97,7 +98,9 @@ def test_an_import_is_checked_first_and_lists_what_it_leaves_out(shell: Shell, u
     file.write_text(json.dumps(DEFINITIONS))
     report = run(url, *command, "--dry-run").stdout
     assert "would import 1 exchange, 1 queue, 1 binding" in report
-    assert all(one in report for one in ("'ada'", "'ttl'", "'log'", "x-queue-mode", "from 'hash'"))
+    assert all(
+        one in report for one in ("'ada'", "1 policy", "'log'", "x-queue-mode", "from 'hash'")
+    )
     assert "hidden" not in report
     assert shell.json("exchanges list --namespace public/moved") == before
     assert len(shell.json("queues list --namespace public/moved")) == 1
@@ -105,25 +108,33 @@ def test_an_import_is_checked_first_and_lists_what_it_leaves_out(shell: Shell, u
     for _ in range(2):
         assert run(url, *command).stdout == report.replace("would import", "imported")
     assert shell.json("exchanges route événements a.b --namespace public/moved") == ["jobs"]
+    assert "defaults of queues: consumer_timeout_ms=1800000" in report
+    keys = json.loads(run(url, *command, "--json").stdout)["namespaces"]["public/moved"]
+    assert keys["bindings"][0]["exchange"] == "événements"
+
+    export = ("export", copy := tmp_path / "copy.json", "--namespace", "public/moved")
+    assert run(url, *export).stdout == "exported 1 vhost, 0 users, 1 exchange, 2 queues\n"
+    assert "name a new file" in str(run(url, *export).exception)
+    assert "public/copy is new" in run(url, "import", copy, "--vhost", "moved=copy").stdout
+    assert shell.json("exchanges route événements a.b --namespace public/copy") == ["jobs"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_file_is_read_as_windows_saves_it(tmp_path, encoding):
     file = tmp_path / "definitions.json"
     file.write_text(json.dumps(DEFINITIONS, indent=2, ensure_ascii=False), encoding, newline="\r\n")
-    assert read_definitions(file, []).namespaces["public/default"].exchanges[0].name == "événements"
+    assert read_document(file) == DEFINITIONS
 
 
-def test_messages_for_an_exchange_that_is_left_out_are_listed(tmp_path):
-    file, definitions = tmp_path / "definitions.json", deepcopy(DEFINITIONS)
+def test_messages_for_an_exchange_that_is_left_out_are_listed():
+    definitions = deepcopy(DEFINITIONS)
     definitions["exchanges"][0]["arguments"] = {"alternate-exchange": "hash"}
     definitions["queues"] += [
         {"name": "lossy", "arguments": {"x-dead-letter-exchange": "hash"}},
         {"name": "safe", "arguments": {"x-dead-letter-exchange": "événements"}},
         {"name": "invalid", "arguments": {"x-dead-letter-exchange": ["hash"]}},
     ]
-    file.write_text(json.dumps(definitions))
-    found = read_definitions(file, [])
+    found = read_definitions(definitions, "public", {})
     assert [one for one in found.left_out if "discarded" in one] == [
         "unroutable messages of exchange 'événements' in '/': they are discarded, because"
         " exchange 'hash' is left out",

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import re2
 
@@ -13,6 +13,7 @@ from broker.features.queues.routing.message import MAX_TTL_MS
 from broker.features.queues.routing.table import Table, decode_table, short_string
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
+from tenants.pattern_permissions import name_matcher
 
 CLASSIC: Final = "classic"
 QUORUM: Final = "quorum"
@@ -22,7 +23,6 @@ MAX_NUMBER: Final = (1 << 63) - 1
 MAX_DELIVERY_LIMIT: Final = (1 << 31) - 2
 MAX_POLICIES: Final = 1_000
 MAX_PATTERN_BYTES: Final = 1_024
-MAX_COMPILED_BYTES: Final = 256 << 10
 
 _TARGETS: Final = {
     "all": (CLASSIC, QUORUM, EXCHANGE),
@@ -98,14 +98,12 @@ class Policy:
         return {*_TARGETS[self.apply_to]}.difference(*(_KEYS[key].not_for for key in self.table))
 
     @cached_property
-    def _compiled(self) -> Any:
-        options = re2.Options()
-        options.max_mem, options.log_errors = MAX_COMPILED_BYTES, False
-        return re2.compile(self.pattern.encode(), options)
+    def _matcher(self) -> Callable[[str], bool]:
+        return name_matcher(self.pattern)
 
     def matches(self, name: str, target: str) -> bool:
         """Return whether it matches a name. `target` is a queue's type, or `EXCHANGE`."""
-        return target in self._targets and self._compiled.search(name.encode()) is not None
+        return target in self._targets and self._matcher(name)
 
     def check(self) -> None:
         """Raise InvalidArgument unless the policy is valid."""
@@ -114,7 +112,7 @@ class Policy:
         _check_value("apply-to", self.apply_to, (*_TARGETS,))
         _check_value("priority", self.priority, _PRIORITIES)
         self._check_pattern()
-        keys = [key for key, one in _KEYS.items() if one.for_operators or not self.is_operator]
+        keys = policy_keys(is_operator=self.is_operator)
         if not self.table:
             raise InvalidArgument(f"the definition is empty; give one of {', '.join(keys)}")
         for key, value in self.table.items():
@@ -127,13 +125,15 @@ class Policy:
 
     def _check_pattern(self) -> None:
         try:
-            if len(self.pattern.encode()) <= MAX_PATTERN_BYTES and self._compiled:
+            if len(self.pattern.encode()) <= MAX_PATTERN_BYTES:
+                self._matcher("")
                 return
         except (re2.error, UnicodeError):
             pass
         raise InvalidArgument(
             f"invalid pattern {quoted(self.pattern)}; give a regular expression of at most"
-            f" {MAX_PATTERN_BYTES:,} bytes in RE2's syntax (no backreferences, no look-around)"
+            f" {MAX_PATTERN_BYTES:,} bytes in RE2's syntax (no backreferences, and no"
+            " look-around except a leading ^(?!...))"
         )
 
 
@@ -214,6 +214,11 @@ class Policies:
 
 
 NO_POLICIES: Final = Policies()
+
+
+def policy_keys(*, is_operator: bool) -> list[str]:
+    """Return the keys that the definition of a policy or an operator policy may have."""
+    return [key for key, one in _KEYS.items() if one.for_operators or not is_operator]
 
 
 def _combined(first: Table, second: Table) -> Table:

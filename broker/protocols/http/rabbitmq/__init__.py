@@ -5,5 +5,5 @@
 - `route`: a route, and the authorized call that its handler gets.
 - `listing`: filters, sorts and pages lists, and selects their columns.
 - `virtual_hosts`, `queues`, `exchanges`, `bindings`, `messages`, `policies`, `connections`,
-  `users`, `cluster`, `health`: the handlers.
+  `users`, `permissions`, `definitions`, `cluster`, `health`: the handlers.
 """

@@ -16,14 +16,8 @@ from broker.features.queues.routing.values import Binding
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name, on_exchange
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.queues import QUEUE, shown_queues
-from broker.protocols.http.rabbitmq.route import (
-    Call,
-    Json,
-    Reply,
-    Route,
-    list_routes,
-    virtual_host_of,
-)
+from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes
+from broker.service.administration.definitions.values import virtual_host_of
 from broker.service.administration.exchanges import json_value
 from magnetar.abridge import quoted
 from magnetar.errors import ResourceNotFound

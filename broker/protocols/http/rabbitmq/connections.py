@@ -8,8 +8,9 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, virtual_host_of
+from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route
 from broker.service.administration.connections import ConnectionFilter
+from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
 from magnetar.admin.connection_values import ConnectionInfo
 from magnetar.admin.connections import MAX_LIMIT

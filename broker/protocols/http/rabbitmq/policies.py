@@ -8,15 +8,8 @@ from typing import Final
 from broker.features.queues.routing.policies import Policy
 from broker.features.queues.routing.topology import Topology
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import (
-    Call,
-    Json,
-    Reply,
-    Route,
-    list_routes,
-    stored,
-    virtual_host_of,
-)
+from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes, stored
+from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ResourceNotFound

@@ -12,17 +12,8 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
 from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
 from broker.protocols.http.rabbitmq.listing import listed, name_filter, with_columns
-from broker.protocols.http.rabbitmq.route import (
-    Call,
-    Json,
-    Path,
-    Reply,
-    Route,
-    list_routes,
-    namespace_of,
-    stored,
-    virtual_host_of,
-)
+from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
+from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.exchanges import json_value, routing_resource
 from broker.service.administration.queue_view import QUEUES_PER_TURN, ListedQueue
 from broker.service.monitoring.usage import QueueConsumer

@@ -11,14 +11,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 from broker.access.rules import Resource, namespace_resource
 from broker.api.requests import Principal
 from broker.features.queues.routing.topology import Topology
-from broker.protocols.credentials import full_namespace
 from broker.protocols.handler import HandlerContext
+from broker.service.administration.definitions.values import namespace_of, virtual_host_of
+from broker.service.administration.limits import REQUEST_BYTES
 from broker.service.administration.requests import AdministrationApi
 from broker.service.broker import Broker
 from broker.service.health import BrokerHealth
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, ResourceNotFound, TopicNotFound
-from magnetar.topic import DEFAULT_TENANT
 
 ANY_ROLE: Final = "cluster.get"
 """The operation of a route whose handler authorizes each item that it shows or uses."""
@@ -28,16 +28,6 @@ Path = Mapping[str, str]
 Value = TypeVar("Value")
 
 _KINDS: Final = {str: "a string", int: "an integer", bool: "true or false", dict: "an object"}
-
-
-def namespace_of(virtual_host: str) -> str:
-    """Return tenant/namespace for a virtual host, as for AMQP."""
-    return full_namespace(virtual_host.removeprefix("/"))
-
-
-def virtual_host_of(namespace: str) -> str:
-    """Return the shortest name of a namespace's virtual host."""
-    return "/" if namespace == namespace_of("/") else namespace.removeprefix(f"{DEFAULT_TENANT}/")
 
 
 def in_namespace(path: Path, _principal: Principal) -> Resource:
@@ -157,6 +147,8 @@ class Route(NamedTuple):
     resource: Callable[[Path, Principal], Resource] = in_namespace
     audits_body: bool = True
     """False if the body may have secrets or messages."""
+    max_bytes: int = REQUEST_BYTES
+    """The limit on the size of the body."""
 
 
 def list_routes(

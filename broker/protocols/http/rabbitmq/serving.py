@@ -16,8 +16,9 @@ from broker.protocols.credentials import password_header
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import RABBITMQ, principal_of
 from broker.protocols.http.rabbitmq.listing import InvalidPage, PageOutOfRange
-from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, namespace_of
+from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
 from broker.protocols.http.rabbitmq.routes import ROUTES, UNSUPPORTED
+from broker.service.administration.definitions.values import namespace_of
 from broker.service.administration.requests import AuditEntry
 from broker.service.health import BrokerHealth
 from magnetar.errors import (
@@ -91,7 +92,7 @@ async def _result(request: web.Request, context: HandlerContext, health: BrokerH
         if route.method == "GET":
             return None
         if route.method != "DELETE":
-            body.update(await _body(request))
+            body.update(await _body(request.clone(client_max_size=route.max_bytes)))
         shown = json.dumps(body) if body and route.audits_body else ""
         return AuditEntry(f"{route.method} {request.rel_url}", shortened(shown))
 

@@ -17,8 +17,8 @@ from broker.protocols.http.rabbitmq.route import (
     Route,
     list_routes,
     stored,
-    virtual_host_of,
 )
+from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.errors import NotSupported, ResourceExists, Unauthorized
 
 NOT_STORED: Final = ("description", "tags", "tracing", "protected_from_deletion")

@@ -19,6 +19,7 @@ from broker.protocols.rpc.administration.acl_calls import AclCalls
 from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
 from broker.protocols.rpc.administration.connection_calls import ConnectionCalls
+from broker.protocols.rpc.administration.definition_calls import DefinitionCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
 from broker.protocols.rpc.administration.group_calls import GroupCalls
 from broker.protocols.rpc.administration.half_message_calls import HalfMessageCalls
@@ -39,6 +40,7 @@ from broker.service.administration.exchanges import routing_resource
 from broker.service.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
 from broker.service.administration.requests import Administration, AuditEntry
 from broker.service.broker import Broker
+from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 from magnetar.admin.transport import READS, SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2, broker_pb2
@@ -58,6 +60,7 @@ CALL_GROUPS = (
     UserCalls,
     SchemaCalls,
     ExchangeCalls,
+    DefinitionCalls,
     GroupCalls,
     TransactionCalls,
     HalfMessageCalls,
@@ -94,6 +97,7 @@ SECRET_FIELDS = frozenset(
         "magnetar.v1.CreateUserRequest.password_hash",
         "magnetar.v1.SetUserPasswordRequest.password",
         "magnetar.v1.CreateAccessKeyRequest.secret_key",
+        "magnetar.v1.ImportDefinitionsRequest.document",
     }
 )
 """Not marked with `debug_redact`, which the `protoc` of Debian 12 and Ubuntu 24.04 refuses."""
@@ -167,9 +171,10 @@ class _Call:
     async def parse(self) -> Resource:
         """Parse the frame into `request`, and return the resource that the request names."""
         # The namespace limits the size of a message.
-        if (size := len(self._frame)) > REQUEST_BYTES and self._method != "PublishToExchange":
+        limit = REQUEST_BYTES + MAX_DEFINITIONS_BYTES * (self._method == "ImportDefinitions")
+        if (size := len(self._frame)) > limit and self._method != "PublishToExchange":
             raise InvalidArgument(
-                f"the request has {size:,} bytes, more than the limit of {REQUEST_BYTES:,}"
+                f"the request has {size:,} bytes, more than the limit of {limit:,}"
             )
         try:
             self.request.ParseFromString(self._frame)

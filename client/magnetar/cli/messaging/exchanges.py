@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
+from magnetar.abridge import quoted
 from magnetar.cli.admin.arguments import (
     Exchange,
     Headers,
@@ -20,9 +21,10 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
 from magnetar.cli.printing import counted, dump, line, names
+from magnetar.errors import InvalidArgument
 
 app = typer.Typer(
-    help="Publish to an exchange, or import RabbitMQ's definitions. See also `admin exchanges`.",
+    help="Publish to an exchange, or import and export definitions. See also `admin exchanges`.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -78,25 +80,70 @@ def import_file(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Import the exchanges and queues of a RabbitMQ definitions file.
+    """Import RabbitMQ's virtual hosts, users, permissions, policies, exchanges and queues.
 
     Everything is checked before the first change. The report lists what was left out.
     """
-    from magnetar.cli.messaging.definitions_file import read_definitions
-    from magnetar.cli.messaging.definitions_import import import_definitions
+    from magnetar.cli.messaging.definitions_file import read_document
 
-    definitions = read_definitions(file, vhost or [])
+    document, vhosts = read_document(file), {}
+    for pair in vhost or []:
+        name, equals, namespace = pair.rpartition("=")
+        if not equals:
+            raise InvalidArgument(f"invalid --vhost {quoted(pair)}; give NAME=TENANT/NAMESPACE")
+        vhosts[name] = namespace
     with administration(url) as admin:
-        import_definitions(admin, definitions, dry_run=dry_run)
+        report = admin.exchanges.import_definitions(document, vhosts=vhosts, dry_run=dry_run)
     if output.structured:
-        dump(output, definitions)
-        return
-    for name, one in definitions.namespaces.items():
-        counts = [
-            counted(len(one.exchanges), "exchange"),
-            counted(len(one.queues), "queue"),
-            counted(len(one.bindings), "binding"),
-        ]
-        line(f"{name}: {'would import' if dry_run else 'imported'} {', '.join(counts)}")
-    for text in definitions.left_out:
+        dump(output, report)
+    else:
+        _print_report(report, "would import" if dry_run else "imported")
+
+
+def _print_report(report: dict[str, Any], verb: str) -> None:
+    for name, one in report["namespaces"].items():
+        counts = [counted(len(one[f"{x}s"]), x) for x in ("exchange", "queue", "binding")]
+        if policies := len(one["policies"]):
+            counts.append("1 policy" if policies == 1 else f"{policies} policies")
+        if one["permissions"]:
+            counts.append(counted(len(one["permissions"]), "permission"))
+        line(f"{name}: {verb} {', '.join(counts)}")
+        if defaults := [f"{x}={y}" for x, y in one["defaults"].items() if y not in (None, "")]:
+            line(f"{name}: defaults of queues: {', '.join(defaults)}")
+    if report["users"]:
+        line(f"{verb} {counted(len(report['users']), 'user')}")
+    for user in report["administrators"]:
+        line(f"administrator of its tenant: {user}")
+    for text in report["notes"]:
+        line(f"note: {text}")
+    for text in report["left_out"]:
         line(f"left out: {text}")
+
+
+@app.command("export")
+def export_file(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="New file for the definitions.")],
+    namespace: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--namespace",
+            metavar="TENANT/NAMESPACE",
+            help="Only this namespace, instead of all that you administer. Repeatable.",
+        ),
+    ] = None,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Write definitions that RabbitMQ and `import` can read.
+
+    Only a superuser gets the users' password hashes.
+    """
+    from magnetar.cli.messaging.definitions_file import write_document
+
+    with administration(url) as admin:
+        document = admin.exchanges.export_definitions(namespace or [])
+    write_document(file, document)
+    counts = [counted(len(document[f"{x}s"]), x) for x in ("vhost", "user", "exchange", "queue")]
+    line(f"exported {', '.join(counts)}")
+    if lacking := [one for one in document["users"] if not one["password_hash"]]:
+        own = sum("magnetar_password_hash" in one for one in lacking)
+        line(f"users without a password: {len(lacking) - own}; with one only for Magnetar: {own}")

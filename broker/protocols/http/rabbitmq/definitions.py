@@ -1,0 +1,36 @@
+"""Routes that export and import definitions, as `magnetar exchanges` does."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
+
+
+async def _export(call: Call) -> Json:
+    return await call.api.exporter.of_namespaces()
+
+
+async def _export_one(call: Call) -> Json:
+    return await call.api.exporter.of_one(*await call.namespaces())
+
+
+async def _import(call: Call) -> Json | None:
+    """Tools ignore the response's body, so a lack of permission refuses the whole import."""
+    (into,) = await call.namespaces() if "vhost" in call.path else ("",)
+    outcome = await call.api.importer.run(call.body, into=into, is_strict=True)
+    return {"left_out": left_out} if (left_out := outcome.definitions.left_out) else None
+
+
+ROUTES: Final = (
+    Route("GET", "definitions", "definitions.export", _export),
+    Route("GET", "definitions/{vhost}", "exchanges.list", _export_one),
+    *(
+        Route("POST", path, operation, _import, audits_body=False, max_bytes=MAX_DEFINITIONS_BYTES)
+        for path, operation in (
+            ("definitions", "definitions.import"),
+            ("definitions/{vhost}", "policies.set"),
+        )
+    ),
+)

@@ -1,0 +1,80 @@
+"""Routes for permissions, which are the pattern permissions of namespaces."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from broker.access.rules import Resource
+from broker.protocols.http.rabbitmq.listing import listed
+from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Reply, Route, stored
+from broker.service.administration.definitions.exporter import permission_fields
+from magnetar.abridge import quoted
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.errors import InvalidArgument, ResourceNotFound
+from tenants.pattern_permissions import KINDS
+
+LIST: Final = "permissions.list"
+SET: Final = "permissions.set"
+ONE: Final = "permissions/{vhost}/{user}"
+
+
+def _role(call: Call, namespace: str) -> str:
+    """Return the path's user, which may be given as TENANT/NAME, as a role in the namespace."""
+    return call.path["user"].removeprefix(f"{namespace.partition('/')[0]}/")
+
+
+async def _found(call: Call) -> list[Json]:
+    """Return the permissions with the path's virtual host and user, if it has them."""
+    if not (namespaces := await call.namespaces(LIST)):
+        await call.broker.access.check(call.principal, LIST, Resource(call.principal.tenant))
+    found = []
+    for namespace in namespaces:
+        with suppress(ResourceNotFound):  # it was deleted meanwhile
+            found += [
+                permission_fields(namespace, one)
+                for one in await call.api.pattern_permissions.list(namespace)
+                if "user" not in call.path or _role(call, namespace) == one.role
+            ]
+    return found
+
+
+async def _list(call: Call) -> object:
+    return listed(call, await _found(call))
+
+
+async def _get(call: Call) -> Json:
+    if not (found := await _found(call)):
+        raise _not_found(call)
+    return found[0]
+
+
+async def _put(call: Call) -> Reply:
+    """The user need not be stored, because a token or a certificate can have its name."""
+    call.require(*KINDS)
+    role = _role(call, call.namespace)
+    permission = PatternPermission(role, *(call.field(one, "") for one in KINDS))
+    try:
+        before = await call.api.pattern_permissions.set(call.namespace, permission)
+    except ResourceNotFound as error:
+        raise InvalidArgument(f"vhost_or_user_not_found: {error}") from None
+    return stored(is_new=permission.role not in before)
+
+
+async def _delete(call: Call) -> None:
+    if not await call.api.pattern_permissions.delete(call.namespace, _role(call, call.namespace)):
+        raise _not_found(call)
+
+
+def _not_found(call: Call) -> ResourceNotFound:
+    return ResourceNotFound(f"{quoted(call.path['user'])} has no permission in {call.namespace}")
+
+
+ROUTES: Final = (
+    Route("GET", "permissions", ANY_ROLE, _list),
+    Route("GET", "users/{user}/permissions", ANY_ROLE, _list),
+    Route("GET", "vhosts/{vhost}/permissions", LIST, _list),
+    Route("GET", ONE, LIST, _get),
+    Route("PUT", ONE, SET, _put),
+    Route("DELETE", ONE, SET, _delete),
+)

@@ -1,0 +1,57 @@
+"""The gRPC handlers that import and export RabbitMQ's definitions."""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
+from magnetar.errors import InvalidArgument
+from magnetar.wire import admin_pb2 as pb
+
+STEP_S: Final = 10.0
+"""How long one call starts changes. It must end well within the client's timeout."""
+
+
+class DefinitionCalls:
+    """Handles ImportDefinitions and ExportDefinitions."""
+
+    def __init__(self, administration: AdministrationApi) -> None:
+        self._api = administration
+
+    async def ImportDefinitions(
+        self, request: pb.ImportDefinitionsRequest, reply: pb.DefinitionsReply
+    ) -> None:
+        try:
+            document = json.loads(request.document)
+        except (ValueError, RecursionError) as error:
+            raise InvalidArgument(f"the definitions are not JSON: {error}") from None
+        definitions, reply.remaining = await self._api.importer.run(
+            document,
+            vhosts=request.vhosts,
+            dry_run=request.dry_run,
+            is_continued=request.is_continued,
+            max_s=STEP_S,
+        )
+        if not request.is_continued:
+            reply.document = json.dumps(
+                definitions.report(), default=_fields, separators=(",", ":")
+            )
+
+    async def ExportDefinitions(
+        self, request: pb.ExportDefinitionsRequest, reply: pb.DefinitionsReply
+    ) -> None:
+        document = await self._api.exporter.of_namespaces(request.namespaces)
+        text = json.dumps(document, separators=(",", ":"))
+        if len(text) > MAX_DEFINITIONS_BYTES:
+            raise InvalidArgument(
+                f"the definitions have {len(text):,} bytes, and the limit is"
+                f" {MAX_DEFINITIONS_BYTES:,}; export fewer namespaces at a time"
+            )
+        reply.document = text
+
+
+def _fields(value: object) -> dict[str, object]:
+    """Return a dataclass's fields without copying them, which `asdict` does slowly."""
+    return {name: getattr(value, name) for name in getattr(value, "__dataclass_fields__", ())}

@@ -1,0 +1,423 @@
+"""Checks definitions against the cluster, and lists the changes that they need."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import astuple, dataclass, replace
+from enum import IntEnum, auto
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from broker.access.context import require_principal
+from broker.access.rules import Resource, namespace_resource
+from broker.features.queues.routing.matchers import weight_of
+from broker.features.queues.routing.names import topology_topic
+from broker.features.queues.routing.policies import MAX_POLICIES, QUORUM, Defaults, Policy
+from broker.features.queues.routing.table import encode_table
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import Binding, Exchange, MatchType, Queue
+from broker.service.administration.definitions.values import (
+    Definitions,
+    NamespaceDefinitions,
+    User,
+)
+from broker.service.administration.exchanges import ExchangeAdministration
+from broker.service.broker import Broker
+from magnetar.abridge import quoted
+from magnetar.admin.exchange_values import QueueDefaults, QueueInfo
+from magnetar.concurrency.together import all_done
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    ResourceExists,
+    ResourceNotFound,
+    TopicNotFound,
+)
+from magnetar.runtime.clock import yield_to_loop
+from metadata.store import MetadataStore
+from metadata.tenants import TenantRepository
+from metadata.topics import TopicRepository
+from tenants.administration import TenantAdministration
+from tenants.exported_hashes import exported_hash, passwords_of
+from tenants.pattern_permissions import PatternAdministration, merged
+from tenants.permissions import ADMIN, PermissionAdministration
+from tenants.roles import tenant_role
+from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
+from tenants.users import UserAdministration, user_name
+
+AT_ONCE: Final = 32
+_Item = TypeVar("_Item")
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """What an import or export uses. Only `exchanges` and the broker authorize their calls."""
+
+    broker: Broker
+    store: MetadataStore
+    tenants: TenantAdministration
+    permissions: PermissionAdministration
+    patterns: PatternAdministration
+    users: UserAdministration
+    exchanges: ExchangeAdministration
+
+
+class Phase(IntEnum):
+    """The order of the changes. Clients get access last, so that they find everything."""
+
+    TENANTS = auto()
+    NAMESPACES = auto()
+    POLICIES = auto()
+    EXCHANGES = auto()
+    QUEUES = auto()
+    LATE_DEFAULTS = auto()
+    BINDINGS = auto()
+    USERS = auto()
+    PERMISSIONS = auto()
+
+
+class Step(NamedTuple):
+    """One change, or one check, with the name of its item."""
+
+    what: str
+    call: Callable[[], Awaitable[object]]
+
+
+def reworded(error: MagnetarError, message: str) -> MagnetarError:
+    """Return a copy of an error with another message. Other requests may share the original."""
+    copy = type(error).__new__(type(error), message)
+    vars(copy).update(vars(error))
+    return copy
+
+
+@contextmanager
+def about(what: str) -> Iterator[None]:
+    """Put the name of an item before the message of its error."""
+    try:
+        yield
+    except MagnetarError as error:
+        raise reworded(error, f"{what}: {error}") from error
+
+
+async def run_steps(steps: Iterable[Step]) -> None:
+    """Run several steps at a time. After an error, start no more and raise it."""
+    remaining, has_failed = iter(steps), False
+
+    async def work() -> None:
+        nonlocal has_failed
+        while not has_failed and (step := next(remaining, None)):
+            try:
+                with about(step.what):
+                    await step.call()
+            except BaseException:
+                has_failed = True
+                raise
+            await yield_to_loop()
+
+    await all_done(work() for _ in range(AT_ONCE))
+
+
+class Plan:
+    """The changes of one import. Items that exist need none.
+
+    What only an administrator may set is left out for other callers, or refused if `is_strict`.
+    """
+
+    def __init__(self, services: Services, definitions: Definitions, *, is_strict: bool) -> None:
+        self._services = services
+        self._definitions = definitions
+        self._is_strict = is_strict
+        self._access = services.broker.access
+        self._requests = services.broker.exchanges
+        self._caller = require_principal()
+        self._limits: dict[str, TenantLimits] = {}
+        self._new_topics: Counter[str] = Counter()
+        self._checks: list[Step] = []
+        self.steps: dict[Phase, list[Step]] = {one: [] for one in Phase}
+
+    async def make(self) -> None:
+        """Fill `steps` without changing the cluster. Raises the first refusal."""
+        for name, wanted in self._definitions.namespaces.items():
+            with about(f"namespace {quoted(name)}"):
+                await self._namespace(name, wanted)
+        await self._users()
+
+    async def check(self) -> None:
+        """Raise the refusal that one of the steps would meet later. Each also checks itself."""
+        await run_steps(self._checks)
+
+    def _add(self, phase: Phase, what: str, call: Callable[[], Awaitable[object]]) -> None:
+        self.steps[phase].append(Step(what, call))
+
+    async def _may(self, operation: str, resource: Resource, what: str) -> bool:
+        if self._is_strict or await self._access.allows(self._caller, operation, resource):
+            await self._access.check(self._caller, operation, resource)
+            return True
+        self._definitions.left_out.append(
+            f"{what} of {resource}: import them as an administrator of the tenant"
+        )
+        return False
+
+    async def _tenant(self, name: str) -> TenantLimits:
+        """Return a tenant's limits, and plan its creation if it is missing."""
+        if name not in self._limits:
+            try:
+                await self._services.tenants.get_tenant(name)
+            except ResourceNotFound:
+                await self._access.check(self._caller, "tenants.create", Resource(name))
+                create = partial(self._services.tenants.create_tenant, name)
+                self._add(Phase.TENANTS, f"tenant {name}", partial(_unless_it_exists, create))
+                self._definitions.notes.append(f"tenant {name} is new")
+                self._limits[name] = NO_LIMITS
+            else:
+                record, _ = await TenantRepository(self._services.store).get(name)
+                self._limits[name] = limits_of(record)
+        return self._limits[name]
+
+    async def _namespace(self, name: str, wanted: NamespaceDefinitions) -> None:
+        try:
+            resource = namespace_resource(name)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{error}; choose another namespace with --vhost") from None
+        await self._access.check(self._caller, "exchanges.list", resource)
+        await self._tenant(resource.tenant)
+        tenants, exists = self._services.tenants, True
+        try:
+            await tenants.get_namespace(resource.tenant, resource.namespace)
+        except ResourceNotFound:
+            await self._access.check(self._caller, "namespaces.create", resource)
+            create = partial(tenants.create_namespace, resource.tenant, resource.namespace)
+            self._add(Phase.NAMESPACES, f"namespace {name}", partial(_unless_it_exists, create))
+            self._definitions.notes.append(f"namespace {name} is new")
+            exists = False
+        if wanted.permissions and not await self._may("permissions.set", resource, "permissions"):
+            wanted.permissions = []
+        has_policies = wanted.policies or wanted.defaults != QueueDefaults()
+        may_set = await self._access.allows(self._caller, "policies.set", resource)
+        if has_policies and not await self._may("policies.set", resource, "policies and defaults"):
+            wanted.policies, wanted.defaults = [], QueueDefaults()
+        await self._permissions(name, wanted, exists=exists)
+        found = await self._requests.topology(self._caller, name) if exists else Topology()
+        before = {phase: len(steps) for phase, steps in self.steps.items()}
+        if may_set:
+            self._policies(name, wanted, found)
+        self._exchanges(name, wanted, found)
+        self._queues(name, wanted, found, exists=exists)
+        self._bindings(name, wanted, found)
+        new = {phase: len(steps) - before[phase] for phase, steps in self.steps.items()}
+        items = len(found) + new[Phase.EXCHANGES] + new[Phase.QUEUES] + new[Phase.BINDINGS]
+        if items > len(found):
+            limit = self._services.broker.settings.exchanges.max_items
+            _check_room("exchanges, queues and bindings", items, limit, "exchanges.max_items")
+        if new[Phase.QUEUES]:
+            await self._check_topics(resource, new[Phase.QUEUES], exists=exists)
+
+    async def _check_topics(self, namespace: Resource, new: int, *, exists: bool) -> None:
+        """Check that the topics of the new queues fit. The catalog enforces the limits too."""
+        services, tenant = self._services, namespace.tenant
+        resolver, topics = services.broker.resolver, TopicRepository(services.store)
+
+        async def count(name: str) -> int:
+            internal = topology_topic(name).full
+            return sum(one != internal for one in await topics.list(*name.split("/")))
+
+        name = f"{tenant}/{namespace.namespace}"
+        policies = await (
+            resolver.resolve(topology_topic(name)) if exists else resolver.of_cluster()
+        )
+        if (limit := policies.max_topics_per_namespace) > 0:
+            _check_room("topics", await count(name) + new, limit, "max_topics_per_namespace")
+        self._new_topics[tenant] += new
+        if limit := self._limits[tenant].max_topics:
+            used = sum([await count(x) for x in await services.tenants.list_namespaces(tenant)])
+            _check_room(
+                "topics in the tenant", used + self._new_topics[tenant], limit, "max_topics"
+            )
+
+    def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+        stored = found.policies
+        for one in _unique(wanted.policies, lambda x: (x.name, x.is_operator)):
+            what = f"policy {quoted(one.name)} in {name}"
+            with about(what):
+                rules = one.pattern, one.apply_to, one.priority, encode_table(one.definition)
+            policy = Policy(one.name, one.is_operator, *rules)
+            if (before := stored.by_key.get((one.is_operator, one.name))) != policy:
+                self._set_policy(Phase.POLICIES, what, name, policy)
+                self._definitions.notes += [f"{what} replaces one of that name"] if before else []
+        keys = {*stored.by_key, *((one.is_operator, one.name) for one in wanted.policies)}
+        if len(keys) > MAX_POLICIES:
+            raise InvalidArgument(f"it would have {len(keys):,} policies; use {MAX_POLICIES:,}")
+        phase = Phase.POLICIES
+        if not self._definitions.is_own:
+            wanted.defaults = _completed(stored.defaults, wanted.defaults)
+        elif wanted.defaults.queue_type == QUORUM and any(map(_lacks_type, wanted.queues)):
+            phase = Phase.LATE_DEFAULTS  # these queues are older than the default type
+        if (defaults := Defaults(*astuple(wanted.defaults))) != stored.defaults:
+            self._set_policy(phase, f"defaults of {name}", name, defaults)
+
+    def _set_policy(self, phase: Phase, what: str, name: str, item: Policy | Defaults) -> None:
+        async def check() -> None:
+            with suppress(TopicNotFound):  # the namespace is new
+                await self._requests.check_policy(self._caller, name, item)
+            item.check()
+
+        self._checks.append(Step(what, check))
+        self._add(phase, what, partial(self._requests.set_policy, self._caller, name, item))
+
+    def _exchanges(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+        requests = self._requests
+        for one in _unique(wanted.exchanges, lambda x: (x.name,)):
+            with about(what := f"exchange {quoted(one.name)}"):
+                flags = one.durable, one.auto_delete, one.internal
+                exchange = Exchange(one.name, one.type, *flags, encode_table(one.arguments))
+                if one.name in found.exchanges:
+                    found.exchanges[one.name].check_same(exchange)
+                    continue
+            what, given = f"{what} in {name}", (self._caller, name, exchange)
+            self._checks.append(Step(what, partial(requests.check_exchange, *given)))
+            self._add(Phase.EXCHANGES, what, partial(requests.declare_exchange, *given))
+
+    def _queues(
+        self, name: str, wanted: NamespaceDefinitions, found: Topology, *, exists: bool
+    ) -> None:
+        requests, create = self._requests, self._services.exchanges.create_queue
+        for one in _unique(wanted.queues, lambda x: (x.name,)):
+            with about(what := f"queue {quoted(one.name)}"):
+                queue = Queue(one.name, one.durable, one.auto_delete, encode_table(one.arguments))
+                if before := found.active(one.name):
+                    before.check_same(queue)
+                    continue
+            what, given = f"{what} in {name}", (self._caller, name, queue)
+            if exists:
+                self._checks.append(Step(what, partial(create, name, one, dry_run=True)))
+            else:
+                self._checks.append(Step(what, partial(requests.check_declaration, *given)))
+            self._add(Phase.QUEUES, what, partial(requests.declare_queue, *given))
+
+    def _bindings(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+        requests, seen = self._requests, {*found.bindings()}
+        exchanges = {x.name: x.type for x in wanted.exchanges}
+        exchanges |= {x.name: x.type for x in found.exchanges.values()}
+        queues = {x.name for x in (*wanted.queues, *found.queues.values()) if not _is_held(x)}
+        for one in wanted.bindings:
+            with about(what := f"binding from {quoted(one.exchange)} to {quoted(one.destination)}"):
+                destinations = exchanges if one.to_exchange else queues
+                for end, known in ((one.exchange, exchanges), (one.destination, destinations)):
+                    if end not in known:
+                        raise ResourceNotFound(
+                            f"{quoted(end)} is neither in the file nor in the namespace; add it,"
+                            " or remove the binding"
+                        )
+                rest = one.routing_key, encode_table(one.arguments), one.to_exchange
+                binding = Binding(one.exchange, one.destination, *rest)
+                if exchanges[one.exchange] == MatchType.HASH:
+                    weight_of(binding)
+            if binding not in seen:
+                seen.add(binding)
+                what, given = f"{what} in {name}", (self._caller, name, binding)
+                self._checks.append(Step(what, partial(requests.check_binding, *given)))
+                self._add(Phase.BINDINGS, what, partial(requests.bind, *given))
+
+    async def _permissions(self, name: str, wanted: NamespaceDefinitions, *, exists: bool) -> None:
+        patterns = self._services.patterns
+        stored = {x.role: x for x in await patterns.list(name)} if exists else {}
+        unique = _unique(wanted.permissions, lambda x: (x.role,))
+        if changed := [one for one in unique if stored.get(one.role) != one]:
+            merged(stored.values(), changed)
+            roles = ", ".join(quoted(one.role) for one in changed)
+            change = partial(patterns.set, name, *changed)
+            self._add(Phase.PERMISSIONS, f"permissions in {name} of {roles[:200]}", change)
+        self._definitions.notes += (
+            f"the permission of {quoted(one.role)} in {name} replaces its present one"
+            for one in changed
+            if one.role in stored
+        )
+
+    async def _users(self) -> None:
+        definitions, by_tenant = self._definitions, dict[str, list[User]]()
+        for one in _unique(definitions.users, lambda x: (x.name, x.tenant)):
+            by_tenant.setdefault(one.tenant, []).append(one)
+        definitions.users = []
+        for tenant, users in by_tenant.items():
+            if await self._may("users.set", Resource(tenant), "users"):
+                await self._users_of(tenant, users)
+                definitions.users += users
+
+    async def _users_of(self, tenant: str, users: list[User]) -> None:
+        services, limit = self._services, (await self._tenant(tenant)).max_users
+        names, administrators = set[str](), ()
+        with suppress(ResourceNotFound):  # the tenant is new
+            names = {*await services.users.list(tenant)}
+            administrators = (await services.tenants.get_tenant(tenant)).admin_roles
+        before, of_cluster = len(names), {*await services.users.list("")}
+        for one in users:
+            role, what = one.name, f"user {quoted(one.name)} of {tenant}"
+            if one.password or one.password_hash:
+                name = user_name(one.name)
+                if name in of_cluster:
+                    self._definitions.notes.append(
+                        f"{what} must log in as {tenant}/{name}, because the cluster has a user of"
+                        " that name, who gets its permissions too"
+                    )
+                if name in names:
+                    self._checks.append(Step(what, partial(self._compare, what, one)))
+                else:
+                    given = tenant, name, one.password, one.groups, one.password_hash
+                    create = partial(services.users.create, *given)
+                    self._add(Phase.USERS, what, partial(_unless_it_exists, create))
+                names.add(name)
+                role = tenant_role(tenant, name)
+            if one.is_administrator and not {role, one.name}.intersection(administrators):
+                await self._access.check(self._caller, "permissions.set", Resource(tenant))
+                grant = partial(services.permissions.grant, role, [ADMIN], tenant=tenant)
+                self._add(Phase.PERMISSIONS, f"administrator {quoted(role)} of {tenant}", grant)
+        if limit and len(names) > before:
+            _check_room(f"users in tenant {tenant}", len(names), limit, "max_users")
+
+    async def _compare(self, what: str, user: User) -> None:
+        stored = await self._services.users.export(user.tenant, user.name)
+        if user.password or stored.password_hash != exported_hash(passwords_of(user.password_hash)):
+            self._definitions.left_out.append(f"password of {what}: the user keeps its present one")
+
+
+async def _unless_it_exists(create: Callable[[], Awaitable[object]]) -> None:
+    with suppress(ResourceExists):  # an earlier call whose response was lost may still run
+        await create()
+
+
+def _unique(items: list[_Item], key: Callable[[_Item], tuple[Hashable, ...]]) -> Iterable[_Item]:
+    found: dict[Hashable, _Item] = {}
+    for one in items:
+        if found.setdefault(key(one), one) != one:
+            raise InvalidArgument(
+                f"the file has two definitions of {quoted(key(one)[0])}; remove one"
+            )
+    return found.values()
+
+
+def _check_room(what: str, count: int, limit: int, setting: str) -> None:
+    if count > limit:
+        raise InvalidArgument(
+            f"there would be {count:,} {what}, and {setting} is {limit:,}; raise the limit"
+        )
+
+
+def _completed(stored: Defaults, given: QueueDefaults) -> QueueDefaults:
+    """Return RabbitMQ's defaults, except for the limits that the namespace has already."""
+    limit, timeout_ms = stored.delivery_limit, stored.consumer_timeout_ms
+    return replace(
+        given,
+        queue_type=given.queue_type or stored.queue_type,
+        delivery_limit=given.delivery_limit if limit is None else limit,
+        consumer_timeout_ms=timeout_ms or given.consumer_timeout_ms,
+    )
+
+
+def _lacks_type(queue: QueueInfo) -> bool:
+    return queue.durable and not queue.auto_delete and "x-queue-type" not in queue.arguments
+
+
+def _is_held(queue: QueueInfo | Queue) -> bool:
+    return isinstance(queue, Queue) and bool(queue.holder)

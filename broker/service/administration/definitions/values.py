@@ -1,0 +1,83 @@
+"""What RabbitMQ's definitions become, and the names of virtual hosts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.exchange_values import (
+    BindingInfo,
+    ExchangeInfo,
+    QueueDefaults,
+    QueueInfo,
+    QueuePolicy,
+)
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
+
+ADMINISTRATOR: Final = "administrator"
+OPERATOR_POLICY: Final = "operator_policy"
+RABBITMQ_HASH: Final = "$rabbitmq$"
+OWN_DEFAULTS: Final = "magnetar_queue_defaults"
+OWN_HASH: Final = "magnetar_password_hash"
+"""These two keys hold what RabbitMQ's format has no place for. RabbitMQ ignores them."""
+
+Json = dict[str, Any]
+
+
+def namespace_of(virtual_host: str) -> str:
+    """Return tenant/namespace for a virtual host, as for AMQP."""
+    name = virtual_host.removeprefix("/") or DEFAULT_NAMESPACE
+    return name if "/" in name else f"{DEFAULT_TENANT}/{name}"
+
+
+def virtual_host_of(namespace: str) -> str:
+    """Return the shortest name of a namespace's virtual host."""
+    return "/" if namespace == namespace_of("/") else namespace.removeprefix(f"{DEFAULT_TENANT}/")
+
+
+@dataclass
+class NamespaceDefinitions:
+    """What is imported into one namespace."""
+
+    exchanges: list[ExchangeInfo] = field(default_factory=list)
+    queues: list[QueueInfo] = field(default_factory=list)
+    bindings: list[BindingInfo] = field(default_factory=list)
+    policies: list[QueuePolicy] = field(default_factory=list)
+    permissions: list[PatternPermission] = field(default_factory=list)
+    defaults: QueueDefaults = field(default_factory=QueueDefaults)
+
+
+@dataclass(frozen=True, slots=True)
+class User:
+    """A user of one tenant. Without a password or a hash, it is only a role."""
+
+    tenant: str
+    name: str
+    is_administrator: bool = False
+    groups: tuple[str, ...] = ()
+    password_hash: str = field(default="", repr=False)
+    password: str = field(default="", repr=False)
+
+
+@dataclass
+class Definitions:
+    """The content of a document, and descriptions of what is not imported as it is."""
+
+    is_own: bool = False
+    """Whether Magnetar has exported the document, which then has all defaults."""
+    namespaces: dict[str, NamespaceDefinitions] = field(default_factory=dict)
+    users: list[User] = field(default_factory=list)
+    left_out: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def report(self) -> Json:
+        """Return the report of an import, which has no passwords."""
+        users = [one for one in self.users if one.password_hash or one.password]
+        return {
+            "namespaces": self.namespaces,
+            "users": [f"{one.tenant}/{one.name}" for one in users],
+            "administrators": [f"{x.tenant}/{x.name}" for x in self.users if x.is_administrator],
+            "left_out": self.left_out,
+            "notes": self.notes,
+        }
