@@ -25,6 +25,8 @@ from metadata.gaps import Gaps
 
 READ_ENTRIES: Final = 100
 READ_BYTES: Final = 1 << 20
+UNLIMITED_MESSAGES: Final = 10_000
+"""How many messages count as taken by a reading consumer that has no prefetch limit."""
 
 
 class _Sizes:
@@ -88,6 +90,7 @@ class QueueLength:
         """The epoch of the sizes. It is None until a limit on bytes needs them."""
         self._head = self._restarts = 0
         """No message before this ordinal was waiting at the last drop."""
+        self.has_unlimited_consumer = False
 
     @property
     def messages(self) -> int:
@@ -101,6 +104,12 @@ class QueueLength:
         """Subtract acknowledged messages from the queue's size in bytes."""
         if self._epoch is not None:
             self._sizes.acknowledged(record)
+
+    @property
+    def _wanted(self) -> int:
+        """The number of messages that waiting consumers are about to get."""
+        capacities = map(self._dispatcher.sender.capacity, self._subscription.consumers)
+        return sum(capacities) + UNLIMITED_MESSAGES * self.has_unlimited_consumer
 
     async def _room(self, *, for_dropping: bool = False) -> tuple[int, int]:
         """Return how many more messages and bytes fit. Waiting consumers take some at once."""
@@ -118,9 +127,8 @@ class QueueLength:
             taken = [*self._dispatcher.in_flight.masks().items()]
             taken += subscription.expiry.dead_lettering_masks()
             room_bytes = rules.max_length_bytes - self._sizes.total_bytes + self._sizes.of(taken)
-        wanted = sum(map(self._dispatcher.sender.capacity, subscription.consumers))
         max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
-        return max_messages + wanted - self.messages, room_bytes
+        return max_messages + self._wanted - self.messages, room_bytes
 
     async def _read_sizes(self) -> None:
         subscription, end = self._subscription, self._log.end_ordinal
@@ -142,33 +150,43 @@ class QueueLength:
     async def fitting(self, view: EntryView, start: int) -> int:
         """Return the index of a batch's first message from `start` that exceeds a limit."""
         room, room_bytes = await self._room()
-        for index in range(start, view.count):
+        taken = min(max(self._wanted - self.messages, 0), view.count - start)
+        room -= taken
+        for index in range(start + taken, view.count):
             room, room_bytes = room - 1, room_bytes - payload_bytes(view, index)
             if room < 0 or room_bytes < 0:
                 return index
         return view.count
 
     async def drop_head(self) -> None:
-        """Discard the oldest messages until the queue is within its limits."""
+        """Discard the oldest messages until the queue is within its limits.
+
+        Those that waiting consumers are about to get are kept.
+        """
         expiry = self._subscription.expiry
-        start = self._first_waiting()
+        start, kept = self._first_waiting(), list[tuple[int, int]]()
         while min(await self._room(for_dropping=True)) < 0 and not expiry.full:
-            if not (entries := await self._read(start)):
+            if self._wanted >= self.messages or not (entries := await self._read(start)):
                 return
             room, room_bytes = await self._room(for_dropping=True)
             in_flight = self._dispatcher.in_flight.masks()
             leaving = dict(expiry.dead_lettering_masks())
+            kept = [(first, bit) for first, bit in kept if not bit & in_flight.get(first, 0)]
+            wanted, room_bytes = self._wanted, room_bytes + self._sizes.of(kept)
             for entry in entries:
                 first, dropped = entry.first_ordinal, 0
                 busy = in_flight.get(first, 0) | leaving.get(first, 0)
                 for index in indexes_of(self._unacknowledged(entry) & ~busy):
                     if room >= 0 and room_bytes >= 0:
                         break
-                    dropped |= 1 << index
-                    room += 1
+                    if len(kept) < wanted:
+                        kept.append((first, 1 << index))
+                    else:
+                        dropped |= 1 << index
+                        room += 1
                     room_bytes += self._sizes.of([(first + index, 1)])
                 expiry.discard(entry, dropped, Reason.MAX_LENGTH)
-                self._head = first
+                self._head = kept[0][0] if kept else first
                 if room >= 0 and room_bytes >= 0:
                     return
             start = entries[-1].end_ordinal

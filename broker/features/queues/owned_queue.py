@@ -36,7 +36,7 @@ SEAL_S: Final = 10.0
 """How long a queue stays empty or unused for a deletion with that condition."""
 POLL_S: Final = 0.05
 WAITING_TTL_MS: Final = 10_000
-"""Replaces the shortest time to live while a consumer without a prefetch limit is waiting."""
+"""Replaces the shortest time to live while a consumer without a prefetch limit is reading."""
 
 _log = logging.getLogger(__name__)
 
@@ -247,9 +247,6 @@ class OwnedQueue:
                 " or consume without the exclusive flag"
             )
         self._consumers[consumer] = self._unused_since_s = None
-        if consumer.attach.is_unlimited:
-            self._unlimited.add(consumer)
-            self.follow_policies()
 
     async def expire_short_lived(self) -> None:
         """Expire the messages that a new consumer would otherwise keep by `WAITING_TTL_MS`."""
@@ -264,9 +261,7 @@ class OwnedQueue:
         """
         self._consumers.pop(consumer, None)
         self._leaving.pop(consumer, None)
-        if consumer in self._unlimited:
-            self._unlimited.remove(consumer)
-            self.follow_policies()
+        self._set_reading(consumer, False)
         if is_leaving:
             self._leaving[consumer] = None
         consumer.session.permits = 0
@@ -284,7 +279,19 @@ class OwnedQueue:
                 # In a classic queue, a full consumer keeps its place until a message passes it.
                 self.subscription.dispatcher.sender.picker.served(session)
             session.permits = 0
+            self._set_reading(consumer, consumer.limit > session.delivered_messages)
             session.add_permits(max(consumer.limit - session.delivered_messages, 0))
+
+    def _set_reading(self, consumer: LinkedConsumer, is_reading: bool) -> None:
+        """Keep messages from being discarded only because credit takes time to arrive."""
+        if is_reading and consumer.attach.is_unlimited:
+            self._unlimited.add(consumer)
+        else:
+            self._unlimited.discard(consumer)
+        if self.length.has_unlimited_consumer != bool(self._unlimited):
+            self.length.has_unlimited_consumer = bool(self._unlimited)
+            self.follow_policies()
+            self.wake()
 
     # --- counts and deletion
 

@@ -287,6 +287,9 @@ class QueueSession:
             result.add_done_callback(self._acknowledged)
         if self._cancelled:
             self._close_finished()
+        if any(one.kind == pb.Outcome.REQUEUE for one in settle.outcomes):
+            with suppress(MagnetarError):  # before the credit that follows; the timer tries again
+                await self._queue.enforce_length()
 
     def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
         self._acknowledging.remove(result)

@@ -194,7 +194,7 @@ class Publishing:
             return
         if is_mandatory and not self._is_closed:
             fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
-            client.send_message(self._number, message, Method.BASIC_RETURN, *fields)
+            client.send_message(self._number, message.without_bcc(), Method.BASIC_RETURN, *fields)
         self._stored(number, 0, None)
 
     async def _route_when_possible(self, message: Message) -> list[Queue]:

@@ -153,9 +153,7 @@ class Router:
             else:
                 stored(queue, name, error)
 
-        visible = message
-        if "BCC" in message.properties.headers:
-            visible = message._replace(properties=message.properties.with_headers({}, "BCC"))
+        visible = message.without_bcc()
         self._pending.take(tenant, names, size_bytes)
         for queue, name in zip(queues, names, strict=True):
             if self._is_closed:

@@ -199,6 +199,12 @@ class Message(NamedTuple):
                 keys += [one for one in more if isinstance(one, str)]
         return keys
 
+    def without_bcc(self) -> Message:
+        """Return the message as its receivers see it."""
+        if "BCC" not in self.properties.headers:
+            return self
+        return self._replace(properties=self.properties.with_headers({}, "BCC"))
+
     @property
     def delay_ms(self) -> int:
         """The header `x-delay`, which only a delayed exchange applies."""
