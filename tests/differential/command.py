@@ -23,7 +23,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from tests.differential import recordings
-from tests.differential.differences import Difference, accepted_in, differences, unlisted
+from tests.differential.differences import (
+    Difference,
+    accepted_in,
+    comparable,
+    differences,
+    unlisted,
+)
 from tests.differential.kafka.subject import KAFKA
 from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
@@ -66,6 +72,7 @@ class Comparison:
         """Return the first difference that is not accepted."""
         steps = self.subject.steps_of(seed)
         _, found = await self.compare(steps)
+        found = comparable(found, self.accepted)
         new = unlisted(found, self.accepted)
         self.counts.update(seeds=1, steps=len(steps), failed=bool(new))
         self.counts.update(waited=any(map(self.subject.waits, steps)))

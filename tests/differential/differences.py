@@ -21,6 +21,7 @@ class Difference:
     path: str
     reference: Observation
     magnetar: Observation
+    earlier: Sequence[Step] = ()
 
     @property
     def kind(self) -> str:
@@ -40,13 +41,15 @@ class Accepted:
     """An entry of `accepted.toml`.
 
     Each of `matches` has regular expressions for the whole `path` of a difference, and optionally
-    for a part of the JSON of its `step`, and for the whole JSON of `reference` and of `magnetar`.
+    for a part of the JSON of its `step` and of the `earlier` ones, and for the whole JSON of
+    `reference` and of `magnetar`. If the difference `changes_state`, the comparison ends with it.
     """
 
     title: str
     what: str
     why: str
     matches: Sequence[dict[str, str]] = ()
+    changes_state: bool = False
 
     def covers(self, difference: Difference) -> bool:
         return any(
@@ -54,6 +57,7 @@ class Accepted:
             and re.search(one.get("step", ""), _text(difference.step))
             and re.fullmatch(one.get("reference", ".*"), _text(difference.reference))
             and re.fullmatch(one.get("magnetar", ".*"), _text(difference.magnetar))
+            and ("earlier" not in one or re.search(one["earlier"], _text(difference.earlier)))
             for one in self.matches
         )
 
@@ -67,14 +71,22 @@ def differences(
     steps: Sequence[Step], expected: Sequence[Observation], found: Sequence[Observation]
 ) -> list[Difference]:
     return [
-        Difference(number, step, *one)
+        Difference(number, step, *one, steps[:number])
         for number, (step, *pair) in enumerate(zip(steps, expected, found, strict=True))
         for one in _compare(step["do"], *pair)
     ]
 
 
 def unlisted(found: Sequence[Difference], accepted: Sequence[Accepted]) -> list[Difference]:
-    return [one for one in found if not any(entry.covers(one) for entry in accepted)]
+    return [x for x in comparable(found, accepted) if not any(y.covers(x) for y in accepted)]
+
+
+def comparable(found: Sequence[Difference], accepted: Sequence[Accepted]) -> list[Difference]:
+    """Leave out the differences that follow from an accepted one."""
+    for one in found:
+        if any(entry.changes_state and entry.covers(one) for entry in accepted):
+            return [*(x for x in found if x.number < one.number), one]
+    return [*found]
 
 
 def _compare(

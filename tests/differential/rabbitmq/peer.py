@@ -125,7 +125,11 @@ class Peer:
         for name, value in properties.fields.items():
             if name is not Property.HEADERS:
                 seen[name.name.lower()] = value.decode("latin-1")
-        return {name: one for name, one in seen.items() if one} | _plain(properties.headers)
+        seen = {name: one for name, one in seen.items() if one} | _plain(properties.headers)
+        if "x-death" in seen:  # apart, because they differ for quorum queues
+            counted = [seen.pop(name, None) for name in ("redelivered", "x-delivery-count")]
+            self.events["dead letters"].append([seen["body"], *counted])
+        return seen
 
     async def _read_all(self) -> None:
         code: int | str = "disconnected"

@@ -24,6 +24,10 @@ MAX_POLLS = 5_000
 COUNTER = "counter"
 
 
+def counts_in(declared: list[Any]) -> Observation:
+    return {"ready": declared[1], "consumers": declared[2]}
+
+
 class Session:
     """One run, in a virtual host of its own."""
 
@@ -108,7 +112,7 @@ class Session:
         peers = (x for x in self._peers.values() if x.is_alive and x.is_reading.is_set())
         await asyncio.gather(*(call(one) for one in peers if WORK in one.channels))
 
-    async def _depth(self, queue: str) -> str | None:
+    async def _depth(self, queue: str) -> Observation:
         peer = self._peers.get(self.queues[queue])
         if peer is None or not peer.is_alive or not peer.is_reading.is_set():
             peer = await self.peer(COUNTER)
@@ -117,7 +121,7 @@ class Session:
             found = await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, b"", channel=COUNTING)
         except Closed as error:
             if error.args != (404,):
-                return f"error {error}"
+                return {"error": error.args[0]}
             del self.queues[queue]
             return None
-        return f"{found[1]} ready, {found[2]} consumers"
+        return counts_in(found)

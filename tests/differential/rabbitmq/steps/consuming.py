@@ -19,7 +19,9 @@ def some_consumer(chance):
     if chance.rarely(0.15):
         chosen["arguments"] = {"x-priority": chance.usually(chance.choice((-1, 5)), "high")}
     if chance.rarely(0.15):
-        chosen[chance.choice(("no_ack", "exclusive"))] = True
+        chosen["no_ack"] = True
+    if chance.rarely(0.08 if chance.queue_type == "classic" else 0.02):
+        chosen["exclusive"] = True
     return chosen
 
 

@@ -43,7 +43,7 @@ def some_binding(chance):
     if chance.rarely(0.3):
         match = chance.choice(("all", "any", "all-with-x", "any-with-x"))
         wanted = chance.sample((("h", 1), ("g", "v"), ("x-own", 1), ("f", None)), 2)
-        chosen["arguments"] = {"x-match": chance.usually(match, "other"), **dict(wanted)}
+        chosen["arguments"] = {"x-match": "other" if chance.rarely(0.02) else match, **dict(wanted)}
     return chosen
 
 

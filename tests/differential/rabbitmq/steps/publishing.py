@@ -6,7 +6,7 @@ from broker.features.queues.routing.message import (
     Message,
     Property,
     join_properties,
-    parse_properties,
+    properties_of,
 )
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp.methods import Method
@@ -23,7 +23,8 @@ def message_of(exchange, key, body, headers=None, size=0, **properties):
     if headers:
         fields[Property.HEADERS] = encode_table(headers)
     content = body.encode().ljust(size, b"\0")
-    return Message(exchange, key, parse_properties(join_properties(fields)), content)
+    unchecked = properties_of({})._replace(encoded=join_properties(fields))
+    return Message(exchange, key, unchecked, content)
 
 
 async def publisher(session):

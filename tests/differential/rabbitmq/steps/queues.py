@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp.methods import Method
-from tests.differential.rabbitmq.session import COUNTER
+from tests.differential.rabbitmq.session import COUNTER, counts_in
 from tests.differential.rabbitmq.steps.registry import LONG_MS, QUEUES, action
 
 ODD_ARGUMENTS = {
@@ -33,16 +33,21 @@ def some_rules(chance, queue, share=0.3):
     """Return rules by their names in a policy. Dead letters go to the next queue, or loop."""
     rules = {}
     if chance.rarely(2 * share):
-        following = QUEUES[(QUEUES.index(queue) + 1) % len(QUEUES)] if queue in QUEUES else "q0"
-        rules["dead-letter-exchange"] = chance.usually("", "e1", "missing")
-        if not rules["dead-letter-exchange"] or chance.rarely(0.5):
-            rules["dead-letter-routing-key"] = chance.usually(following, queue, "q0")
-    if chance.rarely(share):
+        targets = QUEUES[chance.rejects :]
+        following = targets[(QUEUES.index(queue) + 1 - chance.rejects) % len(targets)]
+        exchange = "" if chance.rejects else chance.usually("", "e1", "missing")
+        rules["dead-letter-exchange"] = exchange
+        if not exchange or chance.rarely(0.5):
+            rules["dead-letter-routing-key"] = chance.usually(following, *targets)
+    rejects = chance.rejects and queue == QUEUES[0]
+    if chance.rarely(share * (1 + rejects)):
         rules["max-length"] = chance.choice((0, 1, 2, 3, 5))
     elif chance.rarely(share / 2):
         rules["max-length-bytes"] = chance.choice((3, 8, 10, 20))
-    if chance.rarely(share):
-        rules["overflow"] = chance.choice(("drop-head", "reject-publish", "reject-publish-dlx"))
+    if rejects and chance.rarely(0.8):
+        rules["overflow"] = chance.choice(("reject-publish", "reject-publish-dlx"))
+    elif chance.rarely():
+        rules["overflow"] = "drop-head"
     if chance.rarely(2 * share if chance.has_timers else share / 3):
         rules["message-ttl"] = chance.time_ms()
     if chance.rarely(share / 3):
@@ -77,7 +82,7 @@ async def declare_queue(
     peer, flags = await session.peer(by), (False, durable, exclusive, auto_delete, False)
     found = await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, encode_table(arguments or {}))
     session.queues[queue] = by if exclusive else COUNTER
-    return found[1:]
+    return counts_in(found)
 
 
 def _odd_argument(chance):
@@ -98,7 +103,7 @@ async def try_argument(session, name, value):
 @action(lambda chance: {"queue": chance.queue(), "by": chance.worker()})
 async def find_queue(session, queue, by):
     peer, flags = await session.peer(by), (True, False, False, False, False)
-    return (await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, b""))[1:]
+    return counts_in(await peer.call(Method.QUEUE_DECLARE, 0, queue, *flags, b""))
 
 
 @action(lambda chance: {"queue": chance.queue()})
@@ -107,11 +112,9 @@ async def purge(session, queue):
 
 
 def _deletion(chance):
-    return {
-        "queue": chance.queue(),
-        "if_unused": chance.rarely(0.3),
-        "if_empty": chance.rarely(0.3),
-    }
+    share = 0.3 if chance.queue_type == "classic" else 0.05
+    conditions = {"if_unused": chance.rarely(share), "if_empty": chance.rarely(share)}
+    return {"queue": chance.queue()} | conditions
 
 
 @action(_deletion, 0.6)

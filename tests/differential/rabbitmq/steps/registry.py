@@ -17,6 +17,9 @@ class Chance(actions.Chance):
         self.has_timers = False
         """Whether times may be short. Each step then waits until they have passed."""
         self.queue_type = self.choice(("classic", "classic", "quorum"))
+        self.rejects = self.rarely(0.35)
+        """Whether the first queue may refuse messages. It then gets no dead letters, since they
+        would wait here and be dropped in RabbitMQ."""
         self._messages = 0
 
     def queue(self) -> str:

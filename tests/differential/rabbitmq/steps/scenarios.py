@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 
-from tests.differential.rabbitmq.steps.consuming import consume, get
+from tests.differential.rabbitmq.steps.consuming import consume, get, settle
 from tests.differential.rabbitmq.steps.exchanges import bind, declare_exchange
 from tests.differential.rabbitmq.steps.policies import set_policy
 from tests.differential.rabbitmq.steps.publishing import publish, publisher
@@ -78,6 +78,21 @@ async def publish_without_time_to_live(session, is_read, count):
         await consume(session, "viewer", "live", no_ack=True)
     await publish(session, "live", [f"t{number:03}" for number in range(count)])
     await session.server.let_pass(0.5)
+
+
+@action(lambda chance: {"overflow": chance.choice(("reject-publish", "reject-publish-dlx"))}, 0.3)
+async def reject_into_full_queue(session, overflow):
+    """Return what arrives once the queue for dead letters has room again."""
+    await _declare_with(session, "parked", {"max-length": 1, "overflow": overflow}, False)
+    rules = {"dead-letter-exchange": "", "dead-letter-routing-key": "parked"}
+    await _declare_with(session, "failing", rules, False)
+    await publish(session, "failing", ["first", "second", "third", "fourth"])
+    await consume(session, "rejecter", "failing")
+    await session.server.let_pass(1)
+    await settle(session, "rejecter", "reject", 3, multiple=True)
+    await session.server.let_pass(1)
+    await consume(session, "reader", "parked")
+    await session.server.let_pass(2)
 
 
 @action(lambda chance: {"megabytes": chance.choice((1, 40))}, 0.4)
