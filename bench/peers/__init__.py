@@ -9,4 +9,5 @@ Modules, in reading order:
 - `clients`: one adapter for each system's usual Python client
 - `servers`: starts each system on loopback, and creates its topics
 - `report`: the results as JSON, tables and a chart
+- `queues`: a program of its own, which compares a standalone with one node of RabbitMQ
 """

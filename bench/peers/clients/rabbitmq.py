@@ -17,18 +17,18 @@ from bench.peers.workloads import Workload
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
-async def _result_of(start: Callable[[Callable[[Any], None]], object]) -> Any:
+async def result_of(start: Callable[[Callable[[Any], None]], object]) -> Any:
     future = asyncio.get_running_loop().create_future()
     start(future.set_result)
     return await asyncio.wait_for(future, 30)
 
 
-async def _connect(address: str) -> Any:
-    return await _result_of(partial(AsyncioConnection, pika.URLParameters(address)))
+async def connect(address: str) -> Any:
+    return await result_of(partial(AsyncioConnection, pika.URLParameters(address)))
 
 
-async def _channel(connection: Any) -> Any:
-    return await _result_of(lambda done: connection.channel(on_open_callback=done))
+async def open_channel(connection: Any) -> Any:
+    return await result_of(lambda done: connection.channel(on_open_callback=done))
 
 
 class RabbitProducers(InEventLoop):
@@ -41,7 +41,7 @@ class RabbitProducers(InEventLoop):
     async def add(self, channel: Any) -> None:
         slot_by_tag: dict[int, int] = {}
         self._channels.append((channel, count(1), slot_by_tag))
-        await _result_of(partial(channel.confirm_delivery, partial(self._on_confirm, slot_by_tag)))
+        await result_of(partial(channel.confirm_delivery, partial(self._on_confirm, slot_by_tag)))
 
     def _on_confirm(self, slot_by_tag: dict[int, int], frame: Any) -> None:
         confirm = frame.method
@@ -60,15 +60,15 @@ class RabbitProducers(InEventLoop):
 async def open_producers(
     address: str, topic: str, workload: Workload, confirmed: Confirmed
 ) -> RabbitProducers:
-    connection, producers = await _connect(address), RabbitProducers(topic, confirmed)
+    connection, producers = await connect(address), RabbitProducers(topic, confirmed)
     for _ in range(workload.producers):
-        await producers.add(await _channel(connection))
+        await producers.add(await open_channel(connection))
     return producers
 
 
 async def consume(address: str, topic: str, ready: Callable[[], None], consumed: Consumed) -> None:
-    channel = await _channel(await _connect(address))
-    await _result_of(lambda done: channel.basic_qos(prefetch_count=2_000, callback=done))
+    channel = await open_channel(await connect(address))
+    await result_of(lambda done: channel.basic_qos(prefetch_count=2_000, callback=done))
 
     def deliver(_channel: object, delivery: Any, _properties: object, body: bytes) -> None:
         consumed(1, len(body))
