@@ -97,8 +97,10 @@ class Client:
 
     def send_message(self, channel: int, message: Message, method: Method, *values: Any) -> None:
         """Write a method frame, followed by the message's header and body frames."""
+        self.send_content(channel, method_frame(channel, method, *values), message)
+
+    def send_content(self, channel: int, first_frame: bytes, message: Message) -> None:
+        """Like `send_message`, with a method frame that is already encoded."""
         self.traffic.count_out(1, len(message.body))
-        self.write(
-            method_frame(channel, method, *values),
-            *content_frames(channel, message, self.max_frame_bytes),
-        )
+        parts = content_frames(channel, message, self.max_frame_bytes)
+        self._outgoing.write(b"".join([first_frame, *parts]))

@@ -30,6 +30,8 @@ CLOSE_TIMEOUT_S: Final = 3.0
 MISSED_HEARTBEATS: Final = 4
 """How many intervals, each half the heartbeat timeout, a client may be silent."""
 
+_CHANNEL_CLASS: Final = Method.CHANNEL_OPEN.ids[0]
+
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
 
@@ -248,7 +250,7 @@ class AmqpConnection(asyncio.Protocol):
     async def _handle(self, kind: int, number: int, payload: bytes) -> None:
         if kind == methods.HEARTBEAT:
             return
-        channel, method, values = self._channels.get(number), None, list[Any]()
+        channel, method = self._channels.get(number), None
         if kind == methods.METHOD:
             self._method = None
             method, values = decode_method(payload)
@@ -256,7 +258,7 @@ class AmqpConnection(asyncio.Protocol):
             if not number:
                 await self._handle_own(method, values)
                 return
-            if method.ids[0] == Method.CHANNEL_OPEN.ids[0] and await self._opens_or_closes(number):
+            if method.ids[0] == _CHANNEL_CLASS and await self._opens_or_closes(number):
                 return
         if channel is None:
             raise Refusal(Code.CHANNEL_ERROR, f"channel {number} is not open")

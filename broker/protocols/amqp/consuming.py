@@ -21,7 +21,7 @@ from broker.features.queues.routing.values import REPLY_PREFIX, REPLY_TO, Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code
-from broker.protocols.amqp.methods import Method
+from broker.protocols.amqp.methods import Method, deliver_frame
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.abridge import quoted
 from magnetar.errors import AlreadyClosed, ConsumerBusy, InvalidArgument, MagnetarError
@@ -81,8 +81,8 @@ class Consumer:
         tag = channel.track(held, self, no_ack=self.no_ack)
         if held.delivery_count:
             message = held.with_delivery_count(message)
-        fields = self.tag, tag, held.is_redelivered, message.exchange, message.routing_key
-        channel.client.send_message(channel.number, message, Method.BASIC_DELIVER, *fields)
+        frame = deliver_frame(channel.number, self.tag, tag, held.is_redelivered, message)
+        channel.client.send_content(channel.number, frame, message)
         return True
 
     def cancelled(self, error: MagnetarError) -> None:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import struct
 from enum import Enum
+from functools import lru_cache
 from typing import Any, Final
 
 from broker.api.refusal import Refusal
-from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.message import Message, address
 from broker.features.queues.routing.table import long_string, short_string
 from broker.protocols.amqp.errors import Code
 from magnetar.errors import InvalidFrame
@@ -21,6 +22,7 @@ METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
 HEARTBEAT_FRAME: Final = FRAME_HEADER.pack(HEARTBEAT, 0, 0) + FRAME_END
 
 _CONTENT: Final = struct.Struct(">HHQ")
+_TAG_AND_FLAGS: Final = struct.Struct(">QB")
 _BASIC: Final = 60
 _SIZES: Final = {"o": 1, "h": 2, "l": 4, "q": 8}
 
@@ -97,6 +99,8 @@ class Method(Enum):
     TX_ROLLBACK = 90, 30, ""
     TX_ROLLBACK_OK = 90, 31, ""
 
+    __hash__ = object.__hash__  # that of `Enum` runs in Python, for each frame
+
     def __init__(self, class_id: int, method_id: int, fields: str) -> None:
         self.ids = class_id, method_id
         self.prefix = struct.pack(">HH", class_id, method_id)
@@ -104,13 +108,25 @@ class Method(Enum):
 
 
 _BY_PREFIX: Final = {one.prefix: one for one in Method}
+_PUBLISH, _ACK, _DELIVER = Method.BASIC_PUBLISH, Method.BASIC_ACK, Method.BASIC_DELIVER
+MAX_CACHED_BYTES: Final = 600
 
 
 def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
     """Return a method and its fields. Raises InvalidFrame, or Refusal for an unknown method."""
     if (method := _BY_PREFIX.get(payload[:4])) is None:
         raise Refusal(Code.NOT_IMPLEMENTED, f"unknown method {payload[:4].hex()}")
-    at, bit, values = 4, 0, list[Any]()
+    if method is _PUBLISH and len(payload) <= MAX_CACHED_BYTES:
+        return method, [*_cached_fields(method, payload)]
+    if method is _ACK and len(payload) == 4 + _TAG_AND_FLAGS.size:
+        tag, flags = _TAG_AND_FLAGS.unpack_from(payload, 4)
+        return method, [tag, bool(flags & 1)]
+    return method, _fields(method, payload)
+
+
+def _fields(method: Method, payload: bytes) -> list[Any]:
+    values: list[Any] = []
+    at, bit = 4, 0
     try:
         for kind in method.fields:
             if kind == "b":
@@ -132,7 +148,11 @@ def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
         raise InvalidFrame(f"invalid {method.name}: a name or key is not UTF-8") from None
     if at != len(payload):
         raise InvalidFrame(f"invalid {method.name}: its fields do not match its size")
-    return method, values
+    return values
+
+
+_cached_fields: Final = lru_cache(1024)(_fields)
+_cached_string: Final = lru_cache(1024)(short_string)
 
 
 def method_frame(channel: int, method: Method, *values: Any) -> bytes:
@@ -147,6 +167,19 @@ def method_frame(channel: int, method: Method, *values: Any) -> bytes:
             payload += short_string(value) if kind == "s" else long_string(value)
         else:
             payload += min(value, 256 ** _SIZES[kind] - 1).to_bytes(_SIZES[kind], "big")
+    return frame(METHOD, channel, payload)
+
+
+def deliver_frame(
+    channel: int, consumer_tag: str, tag: int, is_redelivered: bool, message: Message
+) -> bytes:
+    """Encode `basic.deliver` as `method_frame` does, but faster."""
+    payload = (
+        _DELIVER.prefix
+        + _cached_string(consumer_tag)
+        + _TAG_AND_FLAGS.pack(tag, is_redelivered)
+        + address(message.exchange, message.routing_key)
+    )
     return frame(METHOD, channel, payload)
 
 
@@ -166,6 +199,8 @@ def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list
     body, step = message.body, max_frame_bytes - FRAME_OVERHEAD_BYTES
     header = _CONTENT.pack(_BASIC, 0, len(body)) + message.properties.encoded
     parts = [frame(HEADER, channel, header)]
+    if 0 < len(body) <= step:
+        return [parts[0] + FRAME_HEADER.pack(BODY, channel, len(body)), body, FRAME_END]
     for start in range(0, len(body), step):
         part = body[start : start + step]
         parts += FRAME_HEADER.pack(BODY, channel, len(part)), part, FRAME_END

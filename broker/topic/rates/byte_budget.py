@@ -50,6 +50,8 @@ class ByteBudget:
         """
         if tenant not in self._by_tenant:
             return True
+        if (self.taken_bytes + size_bytes) * TOPIC_SHARE <= self._limit_bytes:
+            return True  # the usual case, in which the rules below cannot refuse
         room_bytes = self.room_for(tenant, size_bytes)
         for topic in topics:
             held = self._by_topic.get((tenant, topic))

@@ -138,11 +138,12 @@ class Router:
                     error = _as_full(name, error)
                 if failure is None or isinstance(failure, QueueFull):
                     failure = error
-            self._pending.release_topic(tenant, name, size_bytes)
             if not (missing := missing - 1):
-                self._pending.release(tenant, (), size_bytes)
+                self._pending.release(tenant, (name,), size_bytes)
                 self.counters.refused += failure is not None
                 on_done(failure)
+            else:
+                self._pending.release_topic(tenant, name, size_bytes)
 
         def appended(queue: Queue, name: str, error: MagnetarError | None) -> None:
             if isinstance(error, QueueFull) and queue.rules.overflow == "reject-publish-dlx":

@@ -8,6 +8,7 @@ from random import Random
 import pika.data
 import pytest
 
+from broker.features.queues.routing.message import Message, properties_of
 from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
@@ -107,3 +108,14 @@ async def test_a_client_that_was_disconnected_for_an_error_finds_its_exclusive_q
 
         topology = node.broker.exchanges.router.follower("public/default").current
         assert topology.active("mine") is None
+
+
+@pytest.mark.parametrize("flag", [False, True])
+def test_the_fast_paths_of_the_codec_agree_with_the_general_one(flag):
+    message, tag = Message("x", "kö", properties_of({}), b""), (1 << 40) + 3
+    general = methods.method_frame(7, Method.BASIC_DELIVER, "c", tag, flag, "x", "kö")
+    assert methods.deliver_frame(7, "c", tag, flag, message) == general
+    sent = (Method.BASIC_ACK, [tag, flag]), (Method.BASIC_PUBLISH, [0, "x", "kö", flag, False])
+    for method, values in sent:
+        payload = methods.method_frame(7, method, *values)[7:-1]
+        assert methods.decode_method(payload) == (method, values)
