@@ -219,7 +219,7 @@ class TopicCatalog:
             return sum(sizes.values()) + self._memory_topics(tenant), size - sizes.get(name.full, 0)
 
         async def in_namespace() -> tuple[int, int]:
-            sizes = await self._sizes(tenant, namespace)
+            sizes = await self.sizes(tenant, namespace)
             return sum(sizes.values()) + unrecorded(name), size - sizes.get(name.full, 0)
 
         async with contextlib.AsyncExitStack() as stack:
@@ -243,10 +243,11 @@ class TopicCatalog:
     async def _sizes_in_tenant(self, tenant: str) -> dict[str, int]:
         sizes: dict[str, int] = {}
         for namespace in await NamespaceRepository(self._store).list(tenant):
-            sizes |= await self._sizes(tenant, namespace)
+            sizes |= await self.sizes(tenant, namespace)
         return sizes
 
-    async def _sizes(self, tenant: str, namespace: str) -> dict[str, int]:
+    async def sizes(self, tenant: str, namespace: str) -> dict[str, int]:
+        """Return how much each stored topic of a namespace counts toward the limits on topics."""
         return {
             topic: max(count, 1)
             for topic, count in (await self.partitions_by_topic(tenant, namespace)).items()

@@ -87,6 +87,7 @@ def test_an_import_is_checked_first_and_lists_what_it_leaves_out(shell: Shell, u
         ("queues", {"name": "old", "auto_delete": True}, "inequivalent"),
         ("queues", {"name": "jobs"}, "two definitions"),
         ("queues", {"name": "q", "durable": "yes"}, "queues[2]: durable"),
+        ("queues", {"name": "q", "vhost": "none"}, "namespaces create public/none`"),
         ("queues", {"name": "q", "vhost": "a b"}, "--vhost"),
         ("bindings", binding("événements", "none"), "'none'"),
         ("bindings", binding("amq.match", "jobs") | {"arguments": {"x-match": "x"}}, "x-match"),

@@ -83,6 +83,17 @@ async def declare_queues(world: World, site: Site) -> None:
         await start_queue_worker(world, (site, world.random.choice((WORK, RANKED))))
 
 
+@step(1, _with_queues)
+async def import_own_definitions(world: World, site: Site) -> None:
+    """An import of what exists changes nothing, and the later steps find all messages."""
+    exchanges = site.admin.exchanges
+    before = await exchanges.export_definitions([NAMESPACE])
+    report = await exchanges.import_definitions(before | {"users": []})
+    require(not report["notes"], MANUAL, f"the import at {site} reports {report['notes']}")
+    after = await exchanges.export_definitions([NAMESPACE])
+    require(after == before, MANUAL, f"the import at {site} changed {before} to {after}")
+
+
 async def _set_dead_letter_policy(site: Site, name: str, priority: int = 0) -> None:
     definition = {"dead-letter-exchange": "", "dead-letter-routing-key": DEAD}
     policy = QueuePolicy(name, f"^{WORK}$", definition, priority=priority)

@@ -50,11 +50,12 @@ class DefinitionsImporter:
         is_continued: bool = False,
         max_s: float = math.inf,
     ) -> Outcome:
-        """Import a parsed document. No change starts `max_s` after the first.
+        """Import a parsed document. After `max_s`, it leaves the changes to the next call.
 
         See `read_definitions` for `vhosts` and `into`, and `Plan` for `is_strict`. A call that
         `is_continued` does not check all items first. An error says whether anything was changed.
         """
+        end_s = self._clock.monotonic_s() + max_s
         try:
             if self._services.broker.parts.site.level() < PATTERN_PERMISSIONS:
                 raise NotSupported(
@@ -69,11 +70,12 @@ class DefinitionsImporter:
         except MagnetarError as error:
             state = INCOMPLETE if is_continued else "nothing was changed"
             raise reworded(error, f"{error}; {state}") from error
-        return Outcome(definitions, 0 if dry_run else await self._apply(plan, max_s))
+        if is_continued:  # a long planning must not leave it without time for changes
+            end_s = self._clock.monotonic_s() + max_s
+        return Outcome(definitions, 0 if dry_run else await self._apply(plan, end_s))
 
-    async def _apply(self, plan: Plan, max_s: float) -> int:
+    async def _apply(self, plan: Plan, end_s: float) -> int:
         total, started = sum(map(len, plan.steps.values())), 0
-        end_s = self._clock.monotonic_s() + max_s
 
         def in_time(phase: Phase) -> Iterator[Step]:
             nonlocal started

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 from broker.access.context import require_principal
 from broker.access.rules import Resource, namespace_resource
 from broker.features.queues.routing.matchers import weight_of
-from broker.features.queues.routing.names import topology_topic
+from broker.features.queues.routing.names import named_topic, topology_topic
 from broker.features.queues.routing.policies import MAX_POLICIES, QUORUM, Defaults, Policy
 from broker.features.queues.routing.table import encode_table
 from broker.features.queues.routing.topology import Topology
@@ -38,7 +38,6 @@ from magnetar.errors import (
 from magnetar.runtime.clock import yield_to_loop
 from metadata.store import MetadataStore
 from metadata.tenants import TenantRepository
-from metadata.topics import TopicRepository
 from tenants.administration import TenantAdministration
 from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.pattern_permissions import PatternAdministration, merged
@@ -130,6 +129,7 @@ class Plan:
         self._definitions = definitions
         self._is_strict = is_strict
         self._access = services.broker.access
+        self._catalog = services.broker.catalog
         self._requests = services.broker.exchanges
         self._caller = require_principal()
         self._limits: dict[str, TenantLimits] = {}
@@ -187,6 +187,11 @@ class Plan:
         try:
             await tenants.get_namespace(resource.tenant, resource.namespace)
         except ResourceNotFound:
+            if name not in self._definitions.listed:
+                raise ResourceNotFound(
+                    "it does not exist, and is not among the file's vhosts; correct the name, or"
+                    f" run `magnetar admin namespaces create {name}`"
+                ) from None
             await self._access.check(self._caller, "namespaces.create", resource)
             create = partial(tenants.create_namespace, resource.tenant, resource.namespace)
             self._add(Phase.NAMESPACES, f"namespace {name}", partial(_unless_it_exists, create))
@@ -199,42 +204,36 @@ class Plan:
         if has_policies and not await self._may("policies.set", resource, "policies and defaults"):
             wanted.policies, wanted.defaults = [], QueueDefaults()
         await self._permissions(name, wanted, exists=exists)
+        resolver = self._services.broker.resolver
+        policies = await (
+            resolver.resolve(topology_topic(name)) if exists else resolver.of_cluster()
+        )
+        topics = await self._catalog.sizes(resource.tenant, resource.namespace) if exists else {}
         found = await self._requests.topology(self._caller, name) if exists else Topology()
         before = {phase: len(steps) for phase, steps in self.steps.items()}
         if may_set:
             self._policies(name, wanted, found)
         self._exchanges(name, wanted, found)
-        self._queues(name, wanted, found, exists=exists)
+        is_restricted = exists and not policies.auto_create_topics
+        new_topics = self._queues(name, wanted, found, {*topics}, is_restricted=is_restricted)
         self._bindings(name, wanted, found)
         new = {phase: len(steps) - before[phase] for phase, steps in self.steps.items()}
         items = len(found) + new[Phase.EXCHANGES] + new[Phase.QUEUES] + new[Phase.BINDINGS]
         if items > len(found):
             limit = self._services.broker.settings.exchanges.max_items
             _check_room("exchanges, queues and bindings", items, limit, "exchanges.max_items")
-        if new[Phase.QUEUES]:
-            await self._check_topics(resource, new[Phase.QUEUES], exists=exists)
+        if new_topics:
+            limit = policies.max_topics_per_namespace
+            await self._check_topics(resource.tenant, sum(topics.values()), new_topics, limit)
 
-    async def _check_topics(self, namespace: Resource, new: int, *, exists: bool) -> None:
+    async def _check_topics(self, tenant: str, used: int, new: int, limit: int) -> None:
         """Check that the topics of the new queues fit. The catalog enforces the limits too."""
-        services, tenant = self._services, namespace.tenant
-        resolver, topics = services.broker.resolver, TopicRepository(services.store)
-
-        async def count(name: str) -> int:
-            internal = topology_topic(name).full
-            return sum(one != internal for one in await topics.list(*name.split("/")))
-
-        name = f"{tenant}/{namespace.namespace}"
-        policies = await (
-            resolver.resolve(topology_topic(name)) if exists else resolver.of_cluster()
-        )
-        if (limit := policies.max_topics_per_namespace) > 0:
-            _check_room("topics", await count(name) + new, limit, "max_topics_per_namespace")
+        if limit > 0:
+            _check_room("topics", used + new, limit, "max_topics_per_namespace")
         self._new_topics[tenant] += new
         if limit := self._limits[tenant].max_topics:
-            used = sum([await count(x) for x in await services.tenants.list_namespaces(tenant)])
-            _check_room(
-                "topics in the tenant", used + self._new_topics[tenant], limit, "max_topics"
-            )
+            count = self._new_topics[tenant] + await self._catalog.count_of_tenant(tenant)
+            _check_room("topics in the tenant", count, limit, "max_topics")
 
     def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         stored = found.policies
@@ -280,9 +279,16 @@ class Plan:
             self._add(Phase.EXCHANGES, what, partial(requests.declare_exchange, *given))
 
     def _queues(
-        self, name: str, wanted: NamespaceDefinitions, found: Topology, *, exists: bool
-    ) -> None:
-        requests, create = self._requests, self._services.exchanges.create_queue
+        self,
+        name: str,
+        wanted: NamespaceDefinitions,
+        found: Topology,
+        topics: set[str],
+        *,
+        is_restricted: bool,
+    ) -> int:
+        """Return the number of new topics. `is_restricted` means that each needs a permission."""
+        requests, create, new = self._requests, self._services.exchanges.create_queue, 0
         for one in _unique(wanted.queues, lambda x: (x.name,)):
             with about(what := f"queue {quoted(one.name)}"):
                 queue = Queue(one.name, one.durable, one.auto_delete, encode_table(one.arguments))
@@ -290,11 +296,14 @@ class Plan:
                     before.check_same(queue)
                     continue
             what, given = f"{what} in {name}", (self._caller, name, queue)
-            if exists:
+            has_topic = named_topic(name, one.name).full in topics
+            new += not has_topic
+            if has_topic or is_restricted:  # this check reads metadata, which is slow
                 self._checks.append(Step(what, partial(create, name, one, dry_run=True)))
             else:
                 self._checks.append(Step(what, partial(requests.check_declaration, *given)))
             self._add(Phase.QUEUES, what, partial(requests.declare_queue, *given))
+        return new
 
     def _bindings(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         requests, seen = self._requests, {*found.bindings()}

@@ -117,6 +117,7 @@ class _Reader:
         self._found = Definitions(OWN_DEFAULTS in file.fields)
         self._leave_out = self._found.left_out.append
         self._chosen = {"/": into} if into else vhosts
+        self._found.listed.update(namespace_of(one) for one in vhosts.values() if one)
         self._is_one_host = bool(into)
         self._hosts: dict[str, NamespaceDefinitions | None] = {}
         self._skipped: set[tuple[str, str, str]] = set()
@@ -183,6 +184,7 @@ class _Reader:
     def _virtual_host(self, entry: _Entry, host: str) -> None:
         if (namespace := self._namespace(host)) is None:
             return
+        self._found.listed.add(namespace_of(self._chosen.get(host, host)))
         metadata, where = entry.part("metadata"), f"of virtual host {quoted(host)}"
         kind = entry.get("default_queue_type", str, metadata.get("default_queue_type", str, ""))
         if kind in (CLASSIC, QUORUM):

@@ -67,6 +67,8 @@ class Definitions:
     is_own: bool = False
     """Whether Magnetar has exported the document, which then has all defaults."""
     namespaces: dict[str, NamespaceDefinitions] = field(default_factory=dict)
+    listed: set[str] = field(default_factory=set)
+    """The namespaces that may be created: those of its `vhosts`, and those of the caller."""
     users: list[User] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)

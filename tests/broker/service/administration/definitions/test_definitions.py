@@ -16,6 +16,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Unauth
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
 from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually, sites
 from tests.broker.service.administration.definitions import installation
 
 __all__ = ["made"]
@@ -91,13 +92,15 @@ async def test_clients_behave_as_with_rabbitmq_and_a_second_site_gets_the_same(
 
 async def test_a_refused_import_changes_nothing(node, admin, export, monkeypatch):
     await admin.queues.create("old")
-    await admin.tenants.set_limits("public", {"max_topics": 10, "max_users": 12})
+    await admin.topics.create("parts", partitions=2)
+    await admin.tenants.set_limits("public", {"max_topics": 12, "max_users": 12})
     before = await admin.exchanges.export_definitions()
     shop, policy = {"vhost": "shop"}, {"name": "p", "pattern": "", "definition": {"expires": 1}}
     to_short = shop | {"destination": "short", "destination_type": "queue"}
     for section, items, problem in [
         ("queues", [shop | {"name": "q", "arguments": {"x-expires": 0}}], "x-expires"),
         ("queues", [{"name": "old", "auto_delete": True}], "inequivalent"),
+        ("queues", [{"name": "parts"}], "partitioned"),
         ("queues", [shop | {"name": "short"}], "two definitions"),
         ("queues", [shop | {"name": f"q{x}"} for x in range(6)], "max_topics"),
         ("users", [{"name": f"u{x}", "password_hash": hashed("p")} for x in range(4)], "max_users"),
@@ -161,6 +164,19 @@ async def test_a_caller_gives_and_reads_no_more_than_it_may(node, admin):
         for caller, names in ((app, []), (app, ["shop/sales"]), (boss, ["public/default"])):
             with pytest.raises(Unauthorized):
                 await caller.admin.exchanges.export_definitions(names)
+
+
+async def test_a_site_on_standby_imports_the_definitions_for_its_failover(export):
+    async with sites("east", "west") as (east, west):
+        await east.admin.exchanges.import_definitions(export)
+        replicated = {"replication_clusters": "east,west", "active_cluster": "east"}
+        await east.admin.policies.set(replicated, namespace=SHOP)
+        patterns = await east.admin.permissions.list_patterns(SHOP)
+        await eventually(lambda: west.admin.permissions.list_patterns(SHOP), patterns)
+
+        definitions = await east.admin.exchanges.export_definitions([SHOP])
+        await west.admin.exchanges.import_definitions(definitions)
+        assert await west.admin.exchanges.export_definitions([SHOP]) == definitions
 
 
 def test_what_cannot_be_carried_over_is_listed_and_gives_no_access():
