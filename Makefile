@@ -78,8 +78,9 @@ STEPS ?= 40
 lifecycle: bytecode ## Compare clusters with the lifecycle model over SEEDS seeds (make lifecycle SEEDS=200 STEPS=40 SEED=1)
 	@$(python) -m tests.lifecycle --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --steps $(STEPS) --jobs 3
 
-differential: bytecode ## Compare Magnetar with Apache Kafka on random steps (make differential MINUTES=20)
-	@$(python) -m tests.differential kafka $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
+SYSTEM ?= kafka
+differential: bytecode ## Compare Magnetar with Kafka or RabbitMQ on random steps (make differential SYSTEM=rabbitmq MINUTES=20)
+	@$(python) -m tests.differential $(SYSTEM) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 lifecycle-mutants: bytecode ## Check that the lifecycle test finds each known fault, from random seeds
 	@$(python) -m tests.lifecycle.mutants --jobs 3

@@ -269,29 +269,30 @@ def port_exceptions() -> str:
     return "\n".join(lines) + "\n"
 
 
-def kafka_differences() -> str:
+def differences(system: str, reference: str) -> str:
     """Return the page on the differences that the differential test accepts."""
     from tests.differential.differences import accepted_in
 
     lines = [
-        "# Differences from Kafka",
+        f"# Differences from {system}",
         "",
         GENERATED,
         "",
-        "A [differential test](../internals/testing.md#differential-tests) compares what [Kafka's"
-        " clients](../cookbook/kafka_clients.md) see here and in Apache Kafka 4.4. It fails for any"
-        " difference that is not in this list.",
+        "A [differential test](../internals/testing.md#differential-tests) compares what"
+        f" [{system}'s clients](../cookbook/{system.lower()}_clients.md) see here and in"
+        f" {reference}. It fails for any difference that is not in this list.",
         "",
         "| difference | details | reason |",
         "|---|---|---|",
     ]
-    for one in accepted_in(REPOSITORY / "tests/differential/kafka"):
+    for one in accepted_in(REPOSITORY / "tests/differential" / system.lower()):
         lines.append(f"| {one.title} | {one.what} | {one.why} |")
     return "\n".join(lines) + "\n"
 
 
 PAGES = {
-    "reference/kafka_differences.md": kafka_differences,
+    "reference/kafka_differences.md": lambda: differences("Kafka", "Apache Kafka 4.4"),
+    "reference/rabbitmq_differences.md": lambda: differences("RabbitMQ", "RabbitMQ 4.2"),
     "reference/commands.md": commands,
     "reference/admin_commands.md": admin_commands,
     "reference/port_exceptions.md": port_exceptions,

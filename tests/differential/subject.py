@@ -11,15 +11,19 @@ from pathlib import Path
 from typing import Any
 
 from magnetar.runtime.network import Address
-from tests.sim.mutant_catalog import Mutant
+from tests.sim.mutant_catalog import Change, Mutant
 
 WAITING = "waiting"
-"""The workload of a mutant that only the seeds which wait for retention can find."""
+"""The workload of a mutant that only the seeds which wait for retention or a timer can find."""
 
 Step = dict[str, Any]
 """The name of an action under "do", and its arguments, as JSON. It can run in any state."""
 Observation = Any
 """What a client saw in a step, as JSON, without ids and times that differ in each run."""
+
+
+def mutant(name: str, defect: str, file: str, old: str, new: str, workload: str = "") -> Mutant:
+    return Mutant(name, defect, (Change(file, old, new),), workload)
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,11 @@
+import pytest
+
+from tests.differential.command import SUBJECTS
 from tests.differential.differences import Accepted, differences, unlisted
-from tests.differential.kafka.steps.registry import ACTIONS
+from tests.differential.kafka.steps import registry as kafka
 from tests.differential.kafka.subject import KAFKA
+from tests.differential.rabbitmq.steps import registry as rabbitmq
+from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
 from tests.sim.mutants import ROOT
 
@@ -25,11 +30,29 @@ def test_an_accepted_difference_covers_only_its_path_and_its_values():
     ]
 
 
-def test_two_hundred_seeds_use_every_action():
-    assert {step["do"] for seed in range(0, 800, 4) for step in KAFKA.steps_of(seed)} == {*ACTIONS}
-    assert KAFKA.steps_of(7) == KAFKA.steps_of(7)
+def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state():
+    match = {"path": "read/error", "earlier": "quorum"}
+    accepted = [Accepted("", "", "", [match], changes_state=True)]
+    expected, found = [{"a": 1}, {"error": 1}, {"b": 1}], [{"a": 2}, {}, {"b": 2}]
+
+    def paths(first):
+        steps = [{"do": first}, {"do": "read"}, {"do": "read"}]
+        return [one.path for one in unlisted(differences(steps, expected, found), accepted)]
+
+    assert paths("quorum") == ["quorum/a"]
+    assert paths("classic") == ["classic/a", "read/error", "read/b"]
 
 
-def test_every_mutant_matches_the_source_once():
-    for change in (one for mutant in KAFKA.mutants for one in mutant.changes):
+@pytest.mark.parametrize(
+    ("subject", "actions"), [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS)], ids=SUBJECTS
+)
+def test_two_hundred_seeds_use_every_action(subject, actions):
+    used = {step["do"] for seed in range(0, 800, 4) for step in subject.steps_of(seed)}
+    assert used == {*actions}
+    assert subject.steps_of(7) == subject.steps_of(7)
+
+
+@pytest.mark.parametrize("subject", SUBJECTS.values(), ids=SUBJECTS)
+def test_every_mutant_matches_the_source_once(subject):
+    for change in (one for mutant in subject.mutants for one in mutant.changes):
         assert (ROOT / change.file).read_text().count(change.old) == 1, change

@@ -19,6 +19,7 @@ from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.context import future_of
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
 from broker.features.queues.routing.deaths import Reason
+from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
@@ -287,8 +288,11 @@ class QueueSession:
             result.add_done_callback(self._acknowledged)
         if self._cancelled:
             self._close_finished()
-        if any(one.kind == pb.Outcome.REQUEUE for one in settle.outcomes):
-            with suppress(MagnetarError):  # before the credit that follows; the timer tries again
+        has_requeued = any(one.kind == pb.Outcome.REQUEUE for one in settle.outcomes)
+        if (
+            has_requeued and self._queue.rules.queue_type == CLASSIC
+        ):  # a quorum queue delivers first
+            with suppress(MagnetarError):  # the timer tries again
                 await self._queue.enforce_length()
 
     def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:

@@ -2,39 +2,34 @@
 
 from __future__ import annotations
 
-from tests.differential.subject import WAITING
-from tests.sim.mutant_catalog import Change, Mutant
+from tests.differential.subject import WAITING, mutant
 
 HANDLER = "broker/protocols/kafka"
 
 
-def _mutant(name: str, defect: str, file: str, old: str, new: str, workload: str = "") -> Mutant:
-    return Mutant(name, defect, (Change(file, old, new),), workload)
-
-
 MUTANTS = (
-    _mutant(
+    mutant(
         "min_compaction_lag_refused",
         "`min.compaction.lag.ms` must be 0",
         f"{HANDLER}/configs.py",
         "if max_ms < min_ms:",
         "if min_ms:",
     ),
-    _mutant(
+    mutant(
         "booleans_in_lower_case",
         "`False` is refused as a value",
         f"{HANDLER}/config_values.py",
         "if text.lower() in choices",
         "if text in choices",
     ),
-    _mutant(
+    mutant(
         "timestamp_limits_ignored",
         "`message.timestamp.after.max.ms` has no effect",
         f"{HANDLER}/configs.py",
         'limit("message.timestamp.after.max.ms"),',
         "None,",
     ),
-    _mutant(
+    mutant(
         "size_limit_empties_partition",
         "`retention.bytes` deletes the ledgers that fill the limit",
         "broker/topic/retention/retention.py",
@@ -42,7 +37,7 @@ MUTANTS = (
         "UNLIMITED < policies.retention_bytes < later_bytes + log.bytes_of(info)",
         WAITING,
     ),
-    _mutant(
+    mutant(
         "compacted_records_do_not_expire",
         "`compact,delete` keeps records beyond their retention",
         "tenants/kafka_cleanup.py",
@@ -50,7 +45,7 @@ MUTANTS = (
         'if cleanup == "delete":',
         WAITING,
     ),
-    _mutant(
+    mutant(
         "compaction_drops_append_time",
         "compaction turns LogAppendTime into CreateTime",
         f"{HANDLER}/outbound.py",
