@@ -330,3 +330,14 @@ async def check_queues(world: World) -> None:
 async def consume_all_queues(world: World) -> None:
     for target in reversed(_queues(world)):
         await consume_queue(world, target)
+
+
+@step(0.5, _with_queues)
+async def stall_listener(world: World, site: Site) -> None:
+    """Publish more large messages than an exclusive queue keeps in memory, and then get them."""
+    bodies = [bytes([number]) * (12 << 20) for number in range(3)]
+    async with _client(world, site) as listener, _client(world, site) as publisher:
+        queue = await listener.declare("", exclusive=True)
+        publisher.start_publishing(queue, *bodies)
+        require(not await publisher.confirmed(), MANUAL, "a stalled listener refused a message")
+        require(await listener.drained(queue) == bodies, LOST, "a listener lacks its messages")
