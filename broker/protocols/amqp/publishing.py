@@ -103,11 +103,13 @@ class Publishing:
             raise Refusal(Code.UNEXPECTED_FRAME, f"unexpected frame of type {kind}")
         if incoming.properties is None:
             incoming.missing_bytes, encoded = decode_content_header(payload)
-            await self._check_size(incoming.missing_bytes)
+            if incoming.missing_bytes > self._client.max_message_bytes:
+                await self._check_size(incoming.missing_bytes)
             incoming.properties = self._checked(parse_properties(encoded))
             self._buffer(incoming.missing_bytes + incoming.properties.size_bytes)
         else:
-            incoming.parts += filter(None, [payload])
+            if payload:
+                incoming.parts.append(payload)
             incoming.missing_bytes -= len(payload)
             if incoming.missing_bytes < 0:
                 raise Refusal(Code.FRAME_ERROR, "the body exceeds the size in its content header")
@@ -125,11 +127,12 @@ class Publishing:
                 self.transaction.append((message, incoming.is_mandatory))
 
     async def _check_size(self, size_bytes: int) -> None:
-        if size_bytes > (client := self._client).max_message_bytes:  # the policy may have changed
-            client.max_message_bytes = await client.requests.open_namespace(
-                client.principal, client.namespace
-            )
-            check_size(size_bytes, client.max_message_bytes)
+        """Read the limit again, because the policy may have changed. Raises MessageTooLarge."""
+        client = self._client
+        client.max_message_bytes = await client.requests.open_namespace(
+            client.principal, client.namespace
+        )
+        check_size(size_bytes, client.max_message_bytes)
 
     def _buffer(self, size_bytes: int) -> None:
         client = self._client

@@ -43,15 +43,17 @@ class ByteBudget:
         """Return the bytes that a topic holds."""
         return self._by_topic.get((tenant, topic), 0)
 
+    def is_low(self, size_bytes: int = 0) -> bool:
+        """Return whether so little is taken that every tenant and topic has room."""
+        return (self.taken_bytes + size_bytes) * TOPIC_SHARE <= self._limit_bytes
+
     def has_room(self, tenant: str, topics: Iterable[str] = (), size_bytes: int = 0) -> bool:
         """Return whether a tenant, and each of these topics of it, may take `size_bytes` more.
 
         Callers that wait should pass no size, or small requests could starve a large one.
         """
-        if tenant not in self._by_tenant:
+        if tenant not in self._by_tenant or self.is_low(size_bytes):
             return True
-        if (self.taken_bytes + size_bytes) * TOPIC_SHARE <= self._limit_bytes:
-            return True  # the usual case, in which the rules below cannot refuse
         room_bytes = self.room_for(tenant, size_bytes)
         for topic in topics:
             held = self._by_topic.get((tenant, topic))

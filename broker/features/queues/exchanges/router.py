@@ -99,8 +99,8 @@ class Router:
 
     def has_room(self, namespace: str, queues: Sequence[Queue]) -> bool:
         """Return whether these queues and their tenant may have more pending messages."""
-        tenant, names = _accounts(namespace, queues)
-        return not queues or self._pending.has_room(tenant, names)
+        pending = self._pending
+        return pending.is_low() or not queues or pending.has_room(*_accounts(namespace, queues))
 
     async def until_room(self, namespace: str, queues: Sequence[Queue], size_bytes: int) -> None:
         """Wait, in the order of arrival, until each of the queues has had room for a message."""

@@ -153,6 +153,8 @@ class Topology:
         A delayed exchange routes to its queue of delayed messages, unless the message `is_due`.
         """
         keys, headers = message.routing_keys, message.properties.headers
+        if not exchange and len(keys) == 1:
+            return [queue] if (queue := self.active(keys[0])) is not None else []
         found: dict[str, Queue | None] = {}
         visited, remaining = {exchange}, [exchange]
         while remaining:
