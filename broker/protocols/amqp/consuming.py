@@ -100,10 +100,12 @@ class _Delivery(NamedTuple):
     sent_s: float
 
     @property
-    def timeout_ms(self) -> int | None:
-        if self.consumer is not None:
-            return self.consumer.timeout_ms
-        return self.held.receiver.rules.consumer_timeout
+    def source(self) -> Consumer | Receiver:
+        return self.consumer or self.held.receiver
+
+
+def _timeout_ms(source: Consumer | Receiver) -> int | None:
+    return source.timeout_ms if isinstance(source, Consumer) else source.rules.consumer_timeout
 
 
 class Consuming:
@@ -124,6 +126,8 @@ class Consuming:
         self._publishing = publishing
         self.consumers: dict[str, Consumer] = {}
         self._deliveries: dict[int, _Delivery] = {}
+        self._sources: dict[Consumer | Receiver, int] = {}
+        """The number of unsettled deliveries per consumer, or per queue for `get`."""
         self._last_tag = self._prefetch = 0
         self.shared_prefetch = self.unacknowledged = 0
         self._cancellations: list[str] | None = None
@@ -309,6 +313,8 @@ class Consuming:
             held.settle(Outcome.ACKNOWLEDGE)
             return self._last_tag
         self._deliveries[self._last_tag] = _Delivery(held, consumer, self._clock.monotonic_s())
+        source = consumer or held.receiver
+        self._sources[source] = self._sources.get(source, 0) + 1
         self._watch_timeouts()
         if consumer is not None:
             consumer.unacknowledged += 1
@@ -321,8 +327,8 @@ class Consuming:
 
     async def _check_timeouts(self) -> None:
         """Fail the channel once it has held a message for too long. Its messages then return."""
-        while oldest := next(iter(self._deliveries.values()), None):
-            timeouts_ms = [oldest.timeout_ms, *(x.timeout_ms for x in self.consumers.values())]
+        while self._deliveries:
+            timeouts_ms = map(_timeout_ms, [*self._sources, *self.consumers.values()])
             shortest_ms = min(filter(None, timeouts_ms), default=0)
             if shortest_ms and (error := self._timed_out(shortest_ms)):
                 self._timeouts = None
@@ -338,7 +344,7 @@ class Consuming:
         for one in self._deliveries.values():
             if (age_ms := 1000 * (now_s - one.sent_s)) < shortest_ms:
                 break
-            if (timeout_ms := one.timeout_ms) and age_ms >= timeout_ms:
+            if (timeout_ms := _timeout_ms(one.source)) and age_ms >= timeout_ms:
                 return InvalidArgument(
                     f"delivery acknowledgement on channel {self.number} timed out after"
                     f" {timeout_ms:,} ms; acknowledge sooner, or raise the consumer timeout"
@@ -380,6 +386,8 @@ class Consuming:
         freed: dict[Consumer, None] = {}
         for _, (held, consumer, _sent_s), kind in outcomes:
             held.settle(kind)
+            if (left := self._sources.pop(source := consumer or held.receiver)) > 1:
+                self._sources[source] = left - 1
             if held.receiver not in self._receivers:
                 self._receivers = {one: None for one in self._receivers if one.is_settling}
                 self._receivers[held.receiver] = None

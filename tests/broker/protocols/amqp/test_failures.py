@@ -621,3 +621,21 @@ async def test_an_owner_that_has_missed_a_policy_discards_nothing(cluster, raw, 
 
     await eventually(has_arrived)
     assert await raw.count("q") == 2
+
+
+@pytest.mark.parametrize("how", ["get", "cancel"])
+async def test_a_message_times_out_behind_one_without_a_timeout(raw, monkeypatch, how):
+    monkeypatch.setattr("broker.protocols.amqp.consuming.MAX_CHECK_S", 0.05)
+    await raw.declare("timed", consumer_timeout=300)
+    for queue in ("q", "timed"):
+        await raw.publish(queue, b"a")
+    await raw.get("q", no_ack=False)
+
+    with pytest.raises(Closed, match=r"406.*timed out"):
+        if how == "get":
+            await raw.get("timed", no_ack=False)
+        else:
+            tag = await raw.consume("timed")
+            await raw.receive()
+            await raw.call(Method.BASIC_CANCEL, tag, False)
+        await raw.response()
