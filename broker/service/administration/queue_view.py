@@ -14,7 +14,8 @@ from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
 from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
-from magnetar.errors import MagnetarError
+from magnetar.abridge import quoted
+from magnetar.errors import ConnectionFailed, MagnetarError, ResourceNotFound, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 
 MAX_LOADS: Final = 32
@@ -62,10 +63,14 @@ class QueueView:
         async with self._requests.in_time():
             return await self._routing.at_owner(queue_topic(namespace, queue), ask)
 
-    async def all(self, queues: Sequence[tuple[str, Queue]]) -> list[ListedQueue]:
+    async def all(
+        self, queues: Sequence[tuple[str, Queue]], *, needs_all: bool = False
+    ) -> list[ListedQueue]:
         """Return the figures of these queues, each given with its namespace.
 
         It loads only topics whose figures nobody knows, such as after a crash of their owner.
+        With `needs_all`, it may load more than `MAX_LOADS`, and raises ConnectionFailed unless each
+        queue that still exists has figures.
         """
         if not queues:
             return []
@@ -80,14 +85,24 @@ class QueueView:
                 await yield_to_loop()
         slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
 
+        missing = {*loaded, *unloaded}
+
         async def complete(index: int) -> None:
             async with slots:
                 with suppress(MagnetarError):
-                    found[index] = await self.one(*queues[index])
+                    with suppress(ResourceNotFound, TopicNotFound):  # it was deleted meanwhile
+                        found[index] = await self.one(*queues[index])
+                    missing.remove(index)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
-                await asyncio.gather(*map(complete, loaded + unloaded[:MAX_LOADS]))
+                to_load = unloaded if needs_all else unloaded[:MAX_LOADS]
+                await asyncio.gather(*map(complete, loaded + to_load))
+        if needs_all and missing:
+            raise ConnectionFailed(
+                f"the length of queue {quoted(queues[min(missing)][1].name)} is not known yet"
+                f" ({len(missing):,} of {len(queues):,} are not); try again"
+            )
         return found
 
     async def _rows(self, prefix: str) -> dict[str, TopicUsage]:

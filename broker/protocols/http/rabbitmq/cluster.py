@@ -63,6 +63,8 @@ async def _overview(call: Call) -> Json:
             one for broker in call.broker.directory.all() for one in listeners_of(broker)
         ],
     }
+    if len(known) < len(queues):  # a partial sum would be too low
+        overview["queue_totals"] = {}
     return with_columns(call, [overview])[0]
 
 

@@ -135,7 +135,10 @@ async def _list_consumers(call: Call) -> object:
 async def _list(call: Call) -> object:
     matches, queues = name_filter(call), await _declared(call)
     items: list[Json] = [{"name": one.name} for _, one in queues if not matches(one.name)]
-    for found in await call.api.queue_view.all([one for one in queues if matches(one[1].name)]):
+    # KEDA selects queues by name, and would count one without figures as empty.
+    is_by_name = bool(call.query.get("page") and call.query.get("name"))
+    selected = [one for one in queues if matches(one[1].name)]
+    for found in await call.api.queue_view.all(selected, needs_all=is_by_name):
         items.append(_described(call, found))
         if len(items) % QUEUES_PER_TURN == 0:
             await yield_to_loop()

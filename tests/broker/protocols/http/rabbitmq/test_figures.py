@@ -9,7 +9,7 @@ from broker.service.administration import queue_view
 from broker.service.administration.inspection import UsageReport
 from broker.service.administration.local_inspection import LocalInspection
 from broker.service.health import BrokerHealth
-from magnetar.errors import AlreadyClosed
+from magnetar.errors import AlreadyClosed, ConnectionFailed
 from tests.broker.protocols.amqp.conftest import Inbox, publish, until
 from tests.broker.protocols.http.rabbitmq.conftest import ours
 from tests.broker.protocols.pulsar import cluster as waiting
@@ -100,6 +100,16 @@ def test_a_list_has_the_depth_of_unloaded_queues_and_loads_none(api, admin, clus
     assert found == [("running", 1), ("running", 0), ("down", None)]
     page = api.get("queues/@?page=1&name=jobs")
     assert ([one["messages"] for one in page["items"]], page["total_count"]) == ([2], 3)
+
+    by_name = "queues/@?page=1&use_regex=true&name=.*"
+    assert [one.get("messages") for one in api.get(by_name)["items"]] == [1, 0, 2]
+
+    async def unreachable(*_):
+        raise ConnectionFailed("the owner has died")
+
+    monkeypatch.setattr(queue_view.QueueView, "one", unreachable)
+    assert api("GET", by_name).status == 503
+    assert api.get("overview")["queue_totals"] == {}
 
 
 def test_lists_are_filtered_sorted_and_paged(api):
