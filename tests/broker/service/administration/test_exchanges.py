@@ -101,7 +101,7 @@ async def test_a_refused_call_changes_nothing(boss):
         (errors.ResourceNotFound, lambda: boss.publish("y", "", b"", **IN)),
         (errors.InvalidArgument, lambda: boss.publish("x", "", "text", **IN)),
         (errors.InvalidArgument, lambda: boss.publish("x", "", b"", headers={"a": b""}, **IN)),
-        (errors.MessageTooLarge, lambda: boss.publish("x", "order.a", b"." * (6 << 20), **IN)),
+        (errors.MessageTooLarge, lambda: boss.publish("x", "order.a", bytes(17 << 20), **IN)),
     ]:
         with pytest.raises(error):
             await call()
