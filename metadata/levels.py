@@ -113,6 +113,8 @@ QUEUE_POLICIES: Final = 13
 """The format version that adds the policies and defaults of queues, `reject-publish-dlx` and
 consistent-hash exchanges.
 """
+NAMESPACE_DESCRIPTIONS: Final = 13
+"""The format version from which namespaces store a description and tags."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

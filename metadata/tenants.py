@@ -59,6 +59,8 @@ class NamespaceRecord:
     """
     acls: tuple[Acl, ...] = ()
     pattern_permissions: tuple[PatternPermission, ...] = ()
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +123,8 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             **({"created_ms": record.created_ms} if record.created_ms else {}),
             **({"acls": [*map(acl_fields, record.acls)]} if record.acls else {}),
             **({"pattern_permissions": patterns} if patterns else {}),
+            **({"description": record.description} if record.description else {}),
+            **({"tags": [*record.tags]} if record.tags else {}),
         },
         record.unknown_fields,
     )
@@ -134,6 +138,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
     reader = RecordReader("namespace", value)
     created_ms, acls = reader.number("created_ms", 0), tuple(map(_acl, reader.items("acls")))
     patterns = tuple(map(_pattern_permission, reader.items("pattern_permissions")))
+    description, tags = reader.text("description", ""), reader.texts("tags")
     return NamespaceRecord(
         reader.text("tenant"),
         reader.text("name"),
@@ -143,6 +148,8 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         created_ms,
         acls,
         patterns,
+        description,
+        tags,
     )
 
 

@@ -60,6 +60,8 @@ class UserRecord:
     passwords: tuple[Password, ...] = ()
     access_keys: tuple[AccessKeyRecord, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    tags: tuple[str, ...] | None = None
+    """Those that RabbitMQ's management API has set, or None. Access control ignores them."""
 
     def access_key(self, name: str) -> AccessKeyRecord | None:
         return next((one for one in self.access_keys if one.name == name), None)
@@ -82,6 +84,7 @@ def encode_user(record: UserRecord) -> bytes:
             "groups": [*record.groups],
             "passwords": passwords,
             **({"access_keys": keys} if keys else {}),
+            **({} if record.tags is None else {"tags": [*record.tags]}),
         },
         record.unknown_fields,
     )
@@ -112,6 +115,7 @@ def decode_user(value: bytes) -> UserRecord:
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
     reader = RecordReader("user", value)
+    tags = reader.texts("tags") if "tags" in reader.rest() else None
     return UserRecord(
         reader.text("tenant"),
         reader.text("name"),
@@ -119,6 +123,7 @@ def decode_user(value: bytes) -> UserRecord:
         tuple(map(_password, reader.items("passwords"))),
         tuple(map(_access_key, reader.items("access_keys"))),
         reader.rest(),
+        tags,
     )
 
 

@@ -15,6 +15,7 @@ Modules, in reading order:
 - `acls`: creates, lists and deletes ACLs
 - `acl_index`: finds the ACLs that apply to a request
 - `pattern_permissions`: stores and matches RabbitMQ's permissions
+- `labels`: stores the descriptions and tags of namespaces
 - `roles`: validates role names
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users

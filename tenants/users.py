@@ -34,6 +34,7 @@ from metadata.tenants import TenantRepository
 from metadata.users import AccessKeyRecord, Password, UserRecord, UserRepository, Verifier
 from tenants.administration import change_in_order, tenant_not_found
 from tenants.exported_hashes import exported_hash, passwords_of
+from tenants.labels import check_tags
 from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
 from tenants.roles import TENANT_PREFIX, check_roles
@@ -154,13 +155,15 @@ class UserAdministration:
         imported_hash: str = "",
         *,
         overwrite: bool = False,
+        tags: tuple[str, ...] | None = None,
     ) -> UserRecord:
         """Create a user with either a password or a hash, of an export or of another system.
 
-        With `overwrite`, an existing user gets the password and the groups. Raises ResourceExists,
-        InvalidArgument at `max_users`, or NotSupported during an upgrade.
+        With `overwrite`, an existing user gets the password and the groups, and keeps its tags.
+        Raises ResourceExists, InvalidArgument at `max_users`, or NotSupported during an upgrade.
         """
         name, checked = user_name(name), _checked_groups(groups)
+        check_tags(tags or ())
         if not imported_hash:
             check_password(password)
             passwords: tuple[Password, ...] = (await self._derive(password),)
@@ -175,7 +178,7 @@ class UserAdministration:
         if overwrite:
             with suppress(ResourceNotFound):
                 return await self._change(tenant, name, change)
-        return await self._create(UserRecord(tenant, name, checked, passwords))
+        return await self._create(UserRecord(tenant, name, checked, passwords, tags=tags))
 
     async def export(self, tenant: str, name: str) -> ExportedUser:
         """Return what `create` needs to make the same user, except for its access keys."""
@@ -236,6 +239,15 @@ class UserAdministration:
 
         async def change(record: UserRecord) -> UserRecord:
             return replace(record, groups=checked)
+
+        return await self._change(tenant, name, change)
+
+    async def set_tags(self, tenant: str, name: str, tags: tuple[str, ...]) -> UserRecord:
+        """Store the tags that RabbitMQ's management API shows."""
+        check_tags(tags)
+
+        async def change(record: UserRecord) -> UserRecord:
+            return replace(record, tags=tags)
 
         return await self._change(tenant, name, change)
 

@@ -244,6 +244,11 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             Acl("User:app", "read", "topic", "bills-", "prefixed", "deny", "10.0.0.1"),)),
         encode_namespace, decode_namespace,
     ),
+    "namespace_labels": (
+        NamespaceRecord("acme", "billing", description="Bills", tags=("eu",)),
+        encode_namespace, decode_namespace,
+    ),
+    "user_with_tags": (UserRecord("shop", "app", tags=("monitoring",)), encode_user, decode_user),
     "namespace_patterns": (
         NamespaceRecord("acme", "billing", pattern_permissions=(
             PatternPermission("app", "^bills-", "^amq.default$", ""),)),

@@ -55,6 +55,7 @@ from metadata.store import MetadataStore
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
+from tenants.labels import LabelAdministration
 from tenants.members import ClusterMembers
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
@@ -137,7 +138,8 @@ def administration_of(
     permissions = PermissionAdministration(store)
     patterns = PatternAdministration(store, broker.parts.site.level)
     exchanges = ExchangeAdministration(broker.exchanges, catalog)
-    services = Services(broker, store, tenants, permissions, patterns, users, exchanges)
+    labels = LabelAdministration(store, broker.parts.site.level)
+    services = Services(broker, store, tenants, permissions, patterns, labels, users, exchanges)
     api = AdministrationApi(
         topics,
         here,
@@ -147,6 +149,7 @@ def administration_of(
         permissions,
         AclAdministration(store, broker.parts.site.level),
         patterns,
+        labels,
         AccessAdministration(broker, store, peer),
         ConnectionAdministration(broker, peer),
         PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),

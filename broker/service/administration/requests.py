@@ -45,6 +45,7 @@ from magnetar.runtime.clock import Clock
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
+from tenants.labels import LabelAdministration
 from tenants.members import ClusterMembers
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
@@ -70,6 +71,7 @@ class AdministrationApi:
     permissions: PermissionAdministration
     acls: AclAdministration
     pattern_permissions: PatternAdministration
+    labels: LabelAdministration
     access: AccessAdministration
     connections: ConnectionAdministration
     policies: PolicyView

@@ -19,6 +19,7 @@ from broker.service.broker import Broker
 from broker.service.health import BrokerHealth
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, ResourceNotFound, TopicNotFound
+from tenants.labels import check_tags
 
 ANY_ROLE: Final = "cluster.get"
 """The operation of a route whose handler authorizes each item that it shows or uses."""
@@ -89,6 +90,15 @@ class Call:
         if type(value) is not type(default):
             raise InvalidArgument(f"invalid {name} {quoted(value)}; send {_KINDS[type(default)]}")
         return value
+
+    def tags(self) -> tuple[str, ...]:
+        """Return the body's tags, which are a list, or one text with commas."""
+        tags = self.body.get("tags")
+        tags = tags.split(",") if isinstance(tags, str) else [] if tags is None else tags
+        if not isinstance(tags, list) or not all(isinstance(one, str) for one in tags):
+            raise InvalidArgument(f"invalid tags {quoted(tags)}; send a list of strings")
+        check_tags(found := tuple(filter(None, dict.fromkeys(one.strip() for one in tags))))
+        return found
 
     def require(self, *names: str) -> None:
         """Raise InvalidArgument unless the body has these fields."""

@@ -9,15 +9,18 @@ from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Path, Reply, Route, stored
-from magnetar.abridge import quoted
-from magnetar.errors import InvalidArgument, NotSupported, ResourceNotFound
+from broker.service.administration.definitions.values import (
+    ADMINISTRATOR,
+    MANAGEMENT,
+    MONITORING,
+    shown_tags,
+)
+from magnetar.admin.acl_values import PatternPermission
+from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import DEFAULT_TENANT, check_name
+from metadata.users import UserRecord
 from tenants.roles import tenant_role
 from tenants.users import user_name
-
-ADMINISTRATOR: Final = "administrator"
-MANAGEMENT: Final = "management"
-"""Every user has this tag, because the API allows what the user's permissions allow."""
 
 
 def _home(principal: Principal) -> str:
@@ -47,10 +50,11 @@ async def _administrators(call: Call, tenant: str) -> set[str]:
     return {*(await call.api.tenants.get_tenant(tenant)).admin_roles}
 
 
-def _described(call: Call, tenant: str, name: str, administrators: set[str]) -> Json:
+def _described(call: Call, user: UserRecord, administrators: set[str]) -> Json:
+    tenant, name = user.tenant, user.name
     return {
         "name": name if tenant == _home(call.principal) else f"{tenant}/{name}",
-        "tags": [ADMINISTRATOR if _roles(tenant, name) & administrators else MANAGEMENT],
+        "tags": shown_tags(user, is_administrator=bool(_roles(tenant, name) & administrators)),
         "limits": {},
     }
 
@@ -67,28 +71,28 @@ async def _list(call: Call) -> object:
         if await call.broker.access.allows(call.principal, "users.list", Resource(tenant)):
             with suppress(ResourceNotFound):  # it was deleted meanwhile
                 administrators = await _administrators(call, tenant)
-                names = await call.api.users.list(tenant)
-                found += [_described(call, tenant, one, administrators) for one in names]
+                for name in await call.api.users.list(tenant):
+                    with suppress(ResourceNotFound):
+                        user = await call.api.users.get(tenant, name)
+                        found.append(_described(call, user, administrators))
     return listed(call, found)
 
 
 async def _get(call: Call) -> Json:
     user = await call.api.users.get(*user_of(call.path, call.principal))
-    return _described(call, user.tenant, user.name, await _administrators(call, user.tenant))
+    return _described(call, user, await _administrators(call, user.tenant))
 
 
-def _is_administrator(call: Call) -> bool:
-    tags = call.body["tags"]
-    tags = tags.split(",") if isinstance(tags, str) else tags
-    if not isinstance(tags, list) or not all(isinstance(one, str) for one in tags):
-        raise InvalidArgument(f"invalid tags {quoted(tags)}; send a list of strings")
-    names = {one.strip() for one in tags}
-    if ADMINISTRATOR not in names and (others := names - {"", MANAGEMENT}):
-        raise NotSupported(
-            f"the tag {quoted(min(others))} is not supported; use {ADMINISTRATOR} or {MANAGEMENT}."
-            " Any permission in a virtual host lets a user monitor it"
-        )
-    return ADMINISTRATOR in names
+async def _set_monitoring(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
+    """Add or remove the empty patterns with which a user reads a namespace's queues."""
+    patterns, empty = call.api.pattern_permissions, PatternPermission(name)
+    for namespace in await call.api.tenants.list_namespaces(tenant):
+        with suppress(ResourceNotFound):  # it was deleted meanwhile
+            held = [one for one in await patterns.list(namespace) if one.role == name]
+            if wanted and not held:
+                await patterns.set(namespace, empty)
+            elif not wanted and held == [empty]:
+                await patterns.delete(namespace, name)
 
 
 async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
@@ -102,7 +106,7 @@ async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool
 async def _put(call: Call) -> Reply:
     call.require("tags")
     users, (tenant, name) = call.api.users, user_of(call.path, call.principal)
-    is_administrator = _is_administrator(call)
+    tags = call.tags()
     password, hashed = (call.body.get(one) or "" for one in ("password", "password_hash"))
     if not isinstance(password, str) or not isinstance(hashed, str):  # the error must not quote it
         raise InvalidArgument("invalid password or password_hash; send a string")
@@ -115,7 +119,10 @@ async def _put(call: Call) -> Reply:
         await users.create(tenant, name, password, groups, hashed, overwrite=True)
     elif password:
         await users.set_password(tenant, name, password)
-    await _set_administrator(call, tenant, name, wanted=is_administrator)
+    await _set_administrator(call, tenant, name, wanted=ADMINISTRATOR in tags)
+    if MONITORING in tags or (found and MONITORING in (found.tags or ())):
+        await _set_monitoring(call, tenant, name, wanted=MONITORING in tags)
+    await users.set_tags(tenant, name, tags)
     return stored(is_new=found is None)
 
 

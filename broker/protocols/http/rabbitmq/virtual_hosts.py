@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from broker.access.rules import Resource
 from broker.features.queues.routing.policies import CLASSIC, Defaults
-from broker.features.queues.routing.topology import Topology
 from broker.protocols.http.rabbitmq.connections import close_all, connections_of
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import (
@@ -19,15 +20,17 @@ from broker.protocols.http.rabbitmq.route import (
     stored,
 )
 from broker.service.administration.definitions.values import virtual_host_of
-from magnetar.errors import NotSupported, ResourceExists, Unauthorized
+from magnetar.errors import NotSupported, ResourceExists, ResourceNotFound, Unauthorized
+from tenants.labels import Labels
 
-NOT_STORED: Final = ("description", "tags", "tracing", "protected_from_deletion")
-_UNSET: Final[tuple[object, ...]] = (None, "", [], [""], False, "false")
+NOT_STORED: Final = ("tracing", "protected_from_deletion")
+_UNSET: Final[tuple[object, ...]] = (None, "", False, "false")
 
 
-def _described(call: Call, namespace: str, topology: Topology) -> Json:
-    kind = topology.policies.defaults.queue_type or CLASSIC
-    metadata = {"description": "", "tags": [], "default_queue_type": kind}
+async def _described(call: Call, namespace: str, defaults: Defaults) -> Json:
+    description, tags = await call.api.labels.get(namespace)
+    kind = defaults.queue_type or CLASSIC
+    metadata = {"description": description, "tags": tags, "default_queue_type": kind}
     return {
         "name": virtual_host_of(namespace),
         **metadata,
@@ -39,11 +42,15 @@ def _described(call: Call, namespace: str, topology: Topology) -> Json:
 
 
 async def _list(call: Call) -> object:
-    return listed(call, await call.from_topologies(lambda *one: [_described(call, *one)]))
+    found = []
+    for one in await call.from_topologies(lambda name, its: [(name, its.policies.defaults)]):
+        with suppress(ResourceNotFound):  # it was deleted meanwhile
+            found.append(await _described(call, *one))
+    return listed(call, found)
 
 
 async def _get(call: Call) -> Json:
-    return _described(call, call.namespace, await call.topology())
+    return await _described(call, call.namespace, (await call.topology()).policies.defaults)
 
 
 async def _put(call: Call) -> Reply:
@@ -51,17 +58,24 @@ async def _put(call: Call) -> Reply:
         raise NotSupported(f"a virtual host has no {given[0]}; leave it out")
     kind = call.field("default_queue_type", "").replace("undefined", "")
     Defaults(kind).check()
+    labels = Labels(call.field("description", ""), call.tags())
+    call.api.labels.check(labels)
     tenant, name = call.namespace.split("/")
     try:
         await call.api.tenants.create_namespace(tenant, name)
     except ResourceExists:
+        if labels != await call.api.labels.get(call.namespace):
+            resource = Resource.named(namespace=call.namespace)
+            await call.broker.access.check(call.principal, "namespaces.update", resource)
         await _set_queue_type(call, kind)
+        await call.api.labels.set(call.namespace, labels)
         return stored(is_new=False)
     try:
         await _set_queue_type(call, kind)
     except (NotSupported, Unauthorized):  # a refused call changes nothing
         await call.api.namespace_deletion.delete(tenant, name)
         raise
+    await call.api.labels.set(call.namespace, labels)
     return stored(is_new=True)
 
 

@@ -14,12 +14,12 @@ from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.topology import BUILT_IN
 from broker.service.administration.definitions.plan import Services
 from broker.service.administration.definitions.values import (
-    ADMINISTRATOR,
     OPERATOR_POLICY,
     OWN_DEFAULTS,
     OWN_HASH,
     RABBITMQ_HASH,
     Json,
+    shown_tags,
     virtual_host_of,
 )
 from magnetar import __version__
@@ -92,7 +92,12 @@ class DefinitionsExporter:
         defaults = await exchanges.defaults(namespace)
         document[OWN_DEFAULTS].append(asdict(defaults))
         kind = defaults.queue_type or CLASSIC
-        document["metadata"] = {"description": "", "tags": [], "default_queue_type": kind}
+        description, tags = await self._services.labels.get(namespace)
+        document["metadata"] = {
+            "description": description,
+            "tags": [*tags],
+            "default_queue_type": kind,
+        }
         for policy in await exchanges.policies(namespace):
             value = _fields(policy, "pattern", "definition", "priority")
             value["apply-to"] = policy.apply_to
@@ -150,7 +155,8 @@ class DefinitionsExporter:
             if with_hashes and name not in records:
                 with suppress(ResourceNotFound, InvalidArgument):
                     records[name] = await services.users.get("", name)
-            user: Json = {"name": name, "tags": [ADMINISTRATOR if name in tagged else "management"]}
+            tags = shown_tags(records.get(name), is_administrator=name in tagged)
+            user: Json = {"name": name, "tags": tags}
             user |= {"password_hash": "", "hashing_algorithm": "rabbit_password_hashing_sha256"}
             if (stored := records.get(name)) is not None:
                 user |= {"groups": [*stored.groups]} if stored.groups else {}

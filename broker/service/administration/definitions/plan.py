@@ -40,6 +40,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.exported_hashes import exported_hash, passwords_of
+from tenants.labels import LabelAdministration
 from tenants.pattern_permissions import PatternAdministration, merged
 from tenants.permissions import ADMIN, PermissionAdministration
 from tenants.roles import tenant_role
@@ -59,6 +60,7 @@ class Services:
     tenants: TenantAdministration
     permissions: PermissionAdministration
     patterns: PatternAdministration
+    labels: LabelAdministration
     users: UserAdministration
     exchanges: ExchangeAdministration
 
@@ -204,6 +206,7 @@ class Plan:
         if has_policies and not await self._may("policies.set", resource, "policies and defaults"):
             wanted.policies, wanted.defaults = [], QueueDefaults()
         await self._permissions(name, wanted, exists=exists)
+        await self._labels(name, exists=exists)
         resolver = self._services.broker.resolver
         policies = await (
             resolver.resolve(topology_topic(name)) if exists else resolver.of_cluster()
@@ -329,6 +332,15 @@ class Plan:
                 self._checks.append(Step(what, partial(requests.check_binding, *given)))
                 self._add(Phase.BINDINGS, what, partial(requests.bind, *given))
 
+    async def _labels(self, name: str, *, exists: bool) -> None:
+        labels, wanted = self._services.labels, self._definitions.labels.get(name)
+        if wanted is None or (exists and await labels.get(name) == wanted):
+            return
+        what = "description and tags"
+        if await self._may("namespaces.update", namespace_resource(name), what):
+            labels.check(wanted)
+            self._add(Phase.POLICIES, f"{what} of {name}", partial(labels.set, name, wanted))
+
     async def _permissions(self, name: str, wanted: NamespaceDefinitions, *, exists: bool) -> None:
         patterns = self._services.patterns
         stored = {x.role: x for x in await patterns.list(name)} if exists else {}
@@ -374,7 +386,7 @@ class Plan:
                     self._checks.append(Step(what, partial(self._compare, what, one)))
                 else:
                     given = tenant, name, one.password, one.groups, one.password_hash
-                    create = partial(services.users.create, *given)
+                    create = partial(services.users.create, *given, tags=one.tags)
                     self._add(Phase.USERS, what, partial(_unless_it_exists, create))
                 names.add(name)
                 role = tenant_role(tenant, name)

@@ -11,6 +11,8 @@ from broker.features.queues.routing.topology import BUILT_IN
 from broker.features.queues.routing.values import DELAYED_TYPE, RESERVED_PREFIX, MatchType
 from broker.service.administration.definitions.values import (
     ADMINISTRATOR,
+    MANAGEMENT,
+    MONITORING,
     OPERATOR_POLICY,
     OWN_DEFAULTS,
     OWN_HASH,
@@ -34,6 +36,7 @@ from magnetar.admin.exchange_values import (
 )
 from magnetar.errors import InvalidArgument
 from tenants.imported_hashes import matcher_of
+from tenants.labels import Labels, check_tags
 from tenants.pattern_permissions import KINDS, check_permission
 from tenants.users import check_user
 
@@ -52,9 +55,9 @@ _KINDS: Final = {
     list: "a list",
 }
 _LOST_WITH_TAGS: Final = {
-    "management": "",
+    MANAGEMENT: "",
     ADMINISTRATOR: "",
-    "monitoring": "it reads all imported queues, but only administrators list connections",
+    MONITORING: "it reads all imported queues, but only administrators list connections",
     "policymaker": "only administrators of the tenant change policies",
 }
 _Value = TypeVar("_Value")
@@ -191,9 +194,13 @@ class _Reader:
             namespace.defaults = replace(namespace.defaults, queue_type=kind)
         elif kind not in ("", "undefined"):
             self._leave_out(f"default queue type {quoted(kind)} {where}: not supported")
-        for name in ("description", "tags", "protected_from_deletion"):
-            if metadata.fields.get(name) not in (None, False, "", [], "Default virtual host"):
-                self._leave_out(f"{name} {where}: a namespace has none")
+        description = entry.get("description", str, metadata.get("description", str, ""))
+        tags = tuple(entry.words("tags") or metadata.words("tags"))
+        labels = Labels("" if description == "Default virtual host" else description, tags)
+        if any(labels) and entry is not self._file:
+            self._found.labels[namespace_of(self._chosen.get(host, host))] = labels
+        if metadata.fields.get("protected_from_deletion"):
+            self._leave_out(f"protected_from_deletion {where}: not supported")
         if entry is not self._file and entry.fields.get("limits"):
             self._leave_out(f"limits {where}: use `magnetar admin tenants set-limits`")
 
@@ -366,8 +373,10 @@ class _Reader:
         readers = []
         for entry in self._file.entries("users"):
             user, tags = _user(entry), entry.words("tags")
+            if self._found.is_own:  # its permissions already say what the other tags allow
+                tags = [ADMINISTRATOR] * user.is_administrator
             own = homes.get(user.name, tenants if len(tenants) == 1 else set())
-            if sees_all := bool({ADMINISTRATOR, "monitoring"}.intersection(tags)):
+            if sees_all := bool({ADMINISTRATOR, MONITORING}.intersection(tags)):
                 own = tenants
             if why := self._problem(user, own):
                 self._leave_out(f"user {quoted(user.name)}: {why}")
@@ -385,6 +394,7 @@ class _Reader:
         if self._is_one_host:
             return "this import is for the content of one virtual host"
         try:
+            check_tags(user.tags)
             if user.password or user.password_hash:
                 check_user(user.name, user.password, user.groups, user.password_hash)
             else:
@@ -417,8 +427,8 @@ def _user(entry: _Entry) -> User:
     if hashed and not hashed.startswith("$"):
         hashed = RABBITMQ_HASH + hashed
     password = "" if hashed else entry.get("password", str, "")
-    is_administrator, groups = ADMINISTRATOR in entry.words("tags"), tuple(entry.words("groups"))
-    return User("", entry.get("name", str), is_administrator, groups, hashed, password)
+    tags, groups = tuple(entry.words("tags")), tuple(entry.words("groups"))
+    return User("", entry.get("name", str), ADMINISTRATOR in tags, groups, hashed, password, tags)
 
 
 def _has_password(user: User, password: str) -> bool:

@@ -14,8 +14,12 @@ from magnetar.admin.exchange_values import (
     QueuePolicy,
 )
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
+from metadata.users import UserRecord
+from tenants.labels import Labels
 
 ADMINISTRATOR: Final = "administrator"
+MONITORING: Final = "monitoring"
+MANAGEMENT: Final = "management"
 OPERATOR_POLICY: Final = "operator_policy"
 RABBITMQ_HASH: Final = "$rabbitmq$"
 OWN_DEFAULTS: Final = "magnetar_queue_defaults"
@@ -34,6 +38,15 @@ def namespace_of(virtual_host: str) -> str:
 def virtual_host_of(namespace: str) -> str:
     """Return the shortest name of a namespace's virtual host."""
     return "/" if namespace == namespace_of("/") else namespace.removeprefix(f"{DEFAULT_TENANT}/")
+
+
+def shown_tags(user: UserRecord | None, *, is_administrator: bool) -> list[str]:
+    """Return a user's tags. `administrator` follows the grant, whatever is stored."""
+    if user is None or user.tags is None:
+        return [ADMINISTRATOR if is_administrator else MANAGEMENT]
+    if not is_administrator:
+        return [one for one in user.tags if one != ADMINISTRATOR]
+    return [*dict.fromkeys((*user.tags, ADMINISTRATOR))]
 
 
 @dataclass
@@ -58,6 +71,7 @@ class User:
     groups: tuple[str, ...] = ()
     password_hash: str = field(default="", repr=False)
     password: str = field(default="", repr=False)
+    tags: tuple[str, ...] = ()
 
 
 @dataclass
@@ -69,6 +83,8 @@ class Definitions:
     namespaces: dict[str, NamespaceDefinitions] = field(default_factory=dict)
     listed: set[str] = field(default_factory=set)
     """The namespaces that may be created: those of its `vhosts`, and those of the caller."""
+    labels: dict[str, Labels] = field(default_factory=dict)
+    """Those of the namespaces that have any."""
     users: list[User] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)

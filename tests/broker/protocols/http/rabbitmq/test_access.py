@@ -76,13 +76,26 @@ def test_a_user_has_its_patterns_until_it_is_deleted(shop, admin, connect, caplo
     assert "PUT /api/users/bob" in caplog.text
     assert "a long secret" not in caplog.text
 
-    assert shop("PUT", "users/bob", {"tags": ["monitoring"]}).status == 400
+    assert shop("PUT", "users/bob", {"tags": [1]}).status == 400
     assert shop("PUT", "users/bob", {"tags": ["administrator"]}).status == 204
     assert shop.get("users/bob")["tags"] == shop.get("whoami")["tags"] == ["administrator"]
     assert shop("DELETE", "users/bob").status == 204
     shop.create("users/bob", {"password_hash": hashed("a long secret"), "tags": ""})
-    assert shop.get("users/bob")["tags"] == ["management"]
+    assert shop.get("users/bob")["tags"] == []
     until(lambda: "lacks the grant" in bob("GET", "queues/@").body["reason"])
+
+
+def test_the_tag_monitoring_shows_the_queues_until_it_is_removed(shop):
+    shop.create("users/eye", {"password_hash": hashed("p"), "tags": "policymaker, monitoring"})
+    eye = shop.as_user(("eye", "p"))
+
+    until(lambda: eye("GET", "queues/@").status == 200)
+    assert eye("DELETE", "queues/@/jobs").status == 401
+    for users in (shop.get("users"), shop.get("definitions")["users"]):
+        assert [x["tags"] for x in users if x["name"] == "eye"] == [["policymaker", "monitoring"]]
+
+    assert shop("PUT", "users/eye", {"tags": []}).status == 204
+    until(lambda: eye("GET", "queues/@").status == 401)
 
 
 def test_a_role_without_permissions_gets_empty_lists(api, connect):

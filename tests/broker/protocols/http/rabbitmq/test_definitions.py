@@ -71,3 +71,20 @@ def test_an_import_that_the_caller_may_make_only_in_part_is_refused(api, admin):
     }
     assert api.as_user(token("app"))("POST", "definitions", document).status == 401
     assert api.get("queues/@") == []
+
+
+def test_a_virtual_host_keeps_its_description_and_tags(apis):
+    def labels():
+        found = apis[1].get("vhosts/@")
+        return found["description"], found["tags"]
+
+    api = apis[0]
+    assert api("PUT", "vhosts/@", {"description": "Bills", "tags": "eu, live"}).status == 204
+    assert labels() == ("Bills", ["eu", "live"])
+    exported = [one for one in api.get("definitions")["vhosts"] if one["name"] == api.host]
+
+    assert api("PUT", "vhosts/@").status == 204
+    assert labels() == ("", [])
+
+    assert api("POST", "definitions", {"vhosts": exported}).status == 204
+    assert labels() == ("Bills", ["eu", "live"])

@@ -188,6 +188,8 @@ def test_a_virtual_host_with_other_data_than_queues_is_not_deleted(api, admin):
         ("GET", "users/root/topic-permissions", None),
         ("PUT", "vhost-limits/%2F/max-queues", {"value": 1}),
         ("PUT", "vhosts/typed", {"default_queue_type": "stream"}),
+        ("PUT", "vhosts/described", {"description": "\ud800"}),
+        ("PUT", "vhosts/tagged", {"tags": ["x" * 200]}),
         ("PUT", "vhosts/traced", {"tracing": True}),
         ("PUT", "queues/%2F/q", {"durable": []}),
         ("PUT", "queues/%2F/q", [1]),
