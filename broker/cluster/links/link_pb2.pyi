@@ -357,6 +357,7 @@ class Outcome(_message.Message):
     ENTRY_ID_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     MASK_FIELD_NUMBER: _builtins.int
+    DELIVERY_COUNT_FIELD_NUMBER: _builtins.int
     kind: Global___Outcome.Kind.ValueType
     consumer: _builtins.int
     ledger_id: _builtins.int
@@ -364,6 +365,8 @@ class Outcome(_message.Message):
     epoch: _builtins.int
     mask: _builtins.bytes
     """Little-endian."""
+    delivery_count: _builtins.int
+    """With REQUEUE, the count that includes this return."""
     def __init__(
         self,
         *,
@@ -373,10 +376,11 @@ class Outcome(_message.Message):
         entry_id: _builtins.int = ...,
         epoch: _builtins.int = ...,
         mask: _builtins.bytes = ...,
+        delivery_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "entry_id", b"entry_id", "epoch", b"epoch", "kind", b"kind", "ledger_id", b"ledger_id", "mask", b"mask"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "delivery_count", b"delivery_count", "entry_id", b"entry_id", "epoch", b"epoch", "kind", b"kind", "ledger_id", b"ledger_id", "mask", b"mask"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -272,6 +272,8 @@ class QueueSession:
         for one in settle.outcomes:
             mask = int.from_bytes(one.mask, "little")
             position = MessagePosition(one.ledger_id, one.entry_id, -1, mask, one.epoch)
+            if one.delivery_count and self._queue.redelivered_below:
+                await self._count_earlier_delivery(position, one.delivery_count)
             consumer = self._consumers.get(one.consumer)
             if one.kind == pb.Outcome.REJECT:
                 await self._reject(consumer, position)
@@ -294,6 +296,21 @@ class QueueSession:
         ):  # a quorum queue delivers first
             with suppress(MagnetarError):  # the timer tries again
                 await self._queue.enforce_length()
+
+    async def _count_earlier_delivery(self, position: MessagePosition, count: int) -> None:
+        """Count the return of messages that an earlier owner delivered. Repeating it is safe."""
+        subscription, key = self._subscription, (position.ledger_id, position.entry_id)
+        dispatcher, mask = subscription.dispatcher, position.batch_mask
+        if self._queue.rules.delivery_limit is None or dispatcher.has_untracked:
+            return
+        if not mask & ~dispatcher.outcomes.tracked_mask(key):
+            return
+        with suppress(MagnetarError):  # the message then gets one more attempt
+            entry = await subscription.entry_of(position)
+            if entry is not None and position.epoch == subscription.epoch:
+                mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
+                if mask := mask & ~dispatcher.outcomes.tracked_mask(key):
+                    subscription.counts.raise_to(entry.first_ordinal, mask, count)
 
     def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
         self._acknowledging.remove(result)

@@ -95,7 +95,7 @@ class Receiver:
         self._consumers: dict[int, _Consumer] = {}
         self._last_consumer = GETTER
         self._held: dict[tuple[_Entry, int], Held] = {}
-        self._outcomes: dict[tuple[Kind, int, _Entry], int] = {}
+        self._outcomes: dict[tuple[Kind, int, _Entry, int], int] = {}
         self._changed: dict[_Consumer, None] = {}
         self._is_flushing = False
         self._settling = 0
@@ -166,7 +166,8 @@ class Receiver:
     def settle(self, held: Held, kind: Kind) -> None:
         """Queue a message's outcome for the next `flush`, unless it has one already."""
         if self._held.pop((held.entry, held.index), None) is not None:
-            key = kind, held.consumer, held.entry
+            count = held.delivery_count + 1 if kind == pb.Outcome.REQUEUE else 0
+            key = kind, held.consumer, held.entry, count
             self._outcomes[key] = self._outcomes.get(key, 0) | 1 << held.index
             self._flush_soon()
 
@@ -188,7 +189,7 @@ class Receiver:
         outcomes, self._outcomes = [*self._outcomes.items()], {}
         for start in range(0, len(outcomes), MAX_OUTCOMES):
             request = pb.Request()
-            for (kind, consumer, entry), mask in outcomes[start : start + MAX_OUTCOMES]:
+            for (kind, consumer, entry, count), mask in outcomes[start : start + MAX_OUTCOMES]:
                 request.settle.outcomes.add(
                     kind=kind,
                     consumer=consumer,
@@ -196,6 +197,7 @@ class Receiver:
                     entry_id=entry[1],
                     epoch=entry[2],
                     mask=mask.to_bytes((mask.bit_length() + 7) // 8, "little"),
+                    delivery_count=count,
                 )
             self._settling += 1
             self._link.request(request, self._on_settled)

@@ -639,3 +639,23 @@ async def test_a_message_times_out_behind_one_without_a_timeout(raw, monkeypatch
             await raw.receive()
             await raw.call(Method.BASIC_CANCEL, tag, False)
         await raw.response()
+
+
+@pytest.mark.parametrize("how", ["unload", "kill"])
+async def test_the_delivery_count_survives_a_change_of_owner(cluster, raw, how):
+    to_q = {"dead_letter_exchange": "", "dead_letter_routing_key": "q"}
+    await raw.declare("r", queue_type="quorum", delivery_limit=2, **to_q)
+    await raw.publish("r", b"poison")
+    node, counts = await cluster.add(), []
+
+    for attempt in range(3):
+        worker = await cluster.client(node)
+        message = (await worker.get("r", no_ack=False)).message
+        counts.append(message.properties.headers.get("x-delivery-count"))
+        if attempt == 1:
+            await (cluster.kill(cluster.nodes[0]) if how == "kill" else cluster.reload("r", how))
+        await worker.close()
+
+    assert counts == [None, 1, 2]
+    await (reader := await cluster.client(node)).consume("q")
+    assert await reader.bodies() == [b"poison"]
