@@ -1,0 +1,118 @@
+"""Queues in a cluster with a real broker of release 0.3.0 and one of this tree."""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from broker.protocols.amqp.methods import Method
+from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
+from magnetar.runtime.network import Address
+from tests.broker.protocols.amqp.raw import connected
+from tests.broker.protocols.http.rabbitmq.conftest import Api
+
+pytestmark = pytest.mark.slow
+TO_DEAD = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
+
+
+@pytest.fixture(scope="module")
+def old_cluster(tmp_path_factory):
+    tree = tmp_path_factory.mktemp("release")
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
+    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+    environment = {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+    with ProcessCluster(tree / "cluster", brokers=1, environment=environment, amqp=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def new_ports(old_cluster):
+    ports = {name: free_port() for name in ("admin", "amqp")}
+    command = magnetar("broker", "--metadata", old_cluster.metadata_url, f"--port={free_port()}")
+    command += ["--id=new", *(f"--{name}-port={port}" for name, port in ports.items())]
+    child = start("new", command, old_cluster.directory / "new.log", tree_environment())
+    try:
+        child.wait_until_ready(READY)
+        yield ports
+    finally:
+        stop([child])
+
+
+@pytest.fixture
+def api(new_ports):
+    return Api(new_ports["admin"], "/")
+
+
+@pytest.fixture
+async def clients(old_cluster, new_ports):
+    """A client of each broker, by the broker's id."""
+    async with (
+        connected(Address(LOOPBACK, old_cluster.amqp_ports["broker-1"])) as old,
+        connected(Address(LOOPBACK, new_ports["amqp"])) as new,
+    ):
+        yield {"broker-1": old, "new": new}
+
+
+async def queue_at(owner: str, prefix: str, client, api, **arguments) -> str:
+    """Declare queues until one has this owner, and return its name."""
+    for number in range(40):
+        name = await client.declare(f"{prefix}-{number}", **arguments)
+        if api.get(f"queues/@/{name}")["node"] == owner:
+            return name
+    raise AssertionError(f"{owner} got no queue")
+
+
+@pytest.mark.parametrize("owner", ["broker-1", "new"])
+@pytest.mark.parametrize("at", ["broker-1", "new"])
+async def test_a_queue_delivers_limits_and_is_listed(clients, api, owner, at):
+    client = clients[at]
+    await client.declare("dead")
+    arguments = {"queue_type": "quorum", "delivery_limit": 1, **TO_DEAD}
+    queue = await queue_at(owner, f"{owner}-{at}", client, api, **arguments)
+    await client.publish(queue, b"poison", b"a", b"b")
+    await client.consume(queue, 1)
+    [first] = await client.receive()
+
+    [listed] = api.get(f"queues/@?page=1&name={queue}")["items"]
+    assert (listed["messages"], listed["messages_ready"], listed["consumers"]) == (3, 2, 1)
+
+    client.send(Method.BASIC_REJECT, first.tag, True)
+    bodies = []
+    for _ in range(3):
+        [one] = await client.receive()
+        bodies.append(one.body)
+        is_poison = one.body == b"poison"
+        client.send(Method.BASIC_REJECT if is_poison else Method.BASIC_ACK, one.tag, is_poison)
+    assert sorted(bodies) == [b"a", b"b", b"poison"]
+    await client.consume("dead", no_ack=True)
+    assert await client.bodies() == [b"poison"]
+    await client.close()
+
+
+@pytest.mark.parametrize("owner", ["broker-1", "new"])
+async def test_a_burst_is_shared_between_both_brokers(clients, api, owner):
+    queue = await queue_at(owner, f"burst-{owner}", clients["new"], api)
+    for client in clients.values():
+        await client.consume(queue, 5)
+    bodies = [b"%d" % number for number in range(10)]
+    await clients["broker-1"].publish(queue, *bodies)
+
+    assert sorted([one for x in clients.values() for one in await x.bodies(5)]) == bodies
+
+
+def test_what_the_old_broker_would_ignore_is_refused(api):
+    policy = {"pattern": "", "definition": {"max-length": 1}}
+    for path, body in (
+        ("policies/@/p", policy),
+        ("operator-policies/@/p", policy),
+        ("exchanges/@/hash", {"type": "x-consistent-hash"}),
+        ("queues/@/full", {"arguments": {"x-overflow": "reject-publish-dlx"}}),
+        ("vhosts/@", {"description": "Bills"}),
+        ("vhosts/@", {"default_queue_type": "quorum"}),
+    ):
+        refused = api("PUT", path, body)
+        assert (refused.status, "upgrade" in refused.body["reason"]) == (400, True), refused
+    assert api.get("policies") == []
