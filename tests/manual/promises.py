@@ -31,7 +31,7 @@ PROMISES: dict[str, dict[str, str]] = {
             "broker/protocols/kafka/groups::the_next_coordinator_has_the_commits_and_needs_no_rebalance"
         ),
     },
-    "cookbook/rabbitmq_clients.md": {
+    "reference/rabbitmq_differences.md": {
         "Dead letters are delivered at least once": (
             "broker/protocols/amqp/failures::a_dead_letter_waits_for_a_full_queue"
         ),

@@ -14,6 +14,7 @@ docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 - `queue_session`: serves the requests of one link to a queue.
 - `length`: counts the messages of a queue, and enforces its limits.
 - `limits`: the limits that are higher for a queue than for other topics.
+- `ttl_history`: the times to live that policies have given to its messages.
 - `dead_letters`: publishes rejected, expired and delayed messages to an exchange.
 - `records`: the state records of a topology and of a queue.
 - `exchanges`: the side of the broker to which a client is connected.

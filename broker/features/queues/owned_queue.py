@@ -19,6 +19,7 @@ from broker.features.queues.records import QueueStore
 from broker.features.queues.routing.message import ZERO_TTL_MS
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.values import Queue, QueueCounts, QueueRules
+from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.on_done import done
 from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
@@ -86,6 +87,7 @@ class OwnedQueue:
         self.redelivered_below = host.log.end_ordinal if store.own.has_delivered else 0
         """An earlier owner may have delivered the messages before this ordinal."""
         self._stored = store.own
+        self._ttls = store.ttls or TtlHistory((0,), (_ttl_ms(self._queue.declared),))
         self._unused_since_s: float | None = self.clock.monotonic_s()
         self._sealed_until_s = 0.0
         self._is_deleting = self._has_deadline = False
@@ -94,6 +96,7 @@ class OwnedQueue:
         self._overrides = self._new_overrides()
         self._was_paused = True
         subscription.current_overrides = self._current_overrides
+        subscription.expiry.ttl_ms_at = self._ttl_ms_at
 
     def start(self) -> None:
         """Start the task that enforces the length limits and the expiry of messages and queue."""
@@ -104,6 +107,7 @@ class OwnedQueue:
         if self._task is not None:
             self._task.cancel()
         self.dead_letters.close()
+        self.subscription.expiry.ttl_ms_at = None
         for session in [*self.sessions]:
             session.end(error)
 
@@ -143,8 +147,25 @@ class OwnedQueue:
             expires, self._queue = self._queue.rules.expires, self._queue.under(policies)
             if self._queue.rules.expires != expires:
                 self.note_use()
+            self._note_ttl()
         self.follow_policies()
         self._woken.set()
+
+    def _note_ttl(self) -> None:
+        end, floor = self.host.log.end_ordinal, self.subscription.cursor.floor
+        if (ttls := self._ttls.changed(_ttl_ms(self._queue.rules), end, floor)) is not self._ttls:
+            self._ttls = ttls
+            self._store.apply(ttls)
+            self.host.write_state(ttls, lambda _error: None)
+
+    def _applied_ttl_ms(self, ttl_ms: int) -> int:
+        """Return the time to live for the subscription, where 0 means that there is none."""
+        if ttl_ms <= ZERO_TTL_MS:
+            return WAITING_TTL_MS if self._unlimited else ZERO_TTL_MS
+        return 0 if ttl_ms == NO_TTL else ttl_ms
+
+    def _ttl_ms_at(self, ordinal: int) -> int:
+        return 0 if self._policies is None else self._applied_ttl_ms(self._ttls.at(ordinal))
 
     async def apply_new_rules(self) -> None:
         """Wait for a lease. If the rules have changed, apply them to the waiting messages."""
@@ -179,9 +200,8 @@ class OwnedQueue:
         queue, is_current = self._queue, self._policies is not None
         base, rules = self.host.policies, queue.rules if is_current else queue.declared
         may_have_exchange = not is_current or rules.dead_letter_exchange is not None
-        ttl_ms = 0 if rules.message_ttl is None else max(rules.message_ttl, ZERO_TTL_MS)
-        if ttl_ms == ZERO_TTL_MS and self._unlimited:
-            ttl_ms = WAITING_TTL_MS
+        floor = self.subscription.cursor.floor
+        ttl_ms = self._applied_ttl_ms(self._ttls.longest(floor) if is_current else _ttl_ms(rules))
         ttls_ms = [1] if queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
         policies = replace(
             base,
@@ -388,6 +408,10 @@ class OwnedQueue:
             await self.delete_if_unused()
             return RETRY_S
         return left_s
+
+
+def _ttl_ms(rules: QueueRules) -> int:
+    return NO_TTL if rules.message_ttl is None else rules.message_ttl
 
 
 def _dispatch_limits(rules: QueueRules) -> tuple[int | None, int | None]:

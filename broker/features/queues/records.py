@@ -10,6 +10,7 @@ from typing import Final
 from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.features.queues.ttl_history import TtlHistory
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
@@ -32,7 +33,7 @@ class QueueSet(FeatureRecord):
     has_delivered: bool = False
 
 
-QueueRecord = Change | LeasesChanged | QueueSet
+QueueRecord = Change | LeasesChanged | QueueSet | TtlHistory
 _PRIORITY_OFFSET: Final = 1 << 31
 
 
@@ -46,17 +47,19 @@ class _Kind(IntEnum):
     QUEUE_UNSET = 102
     POLICY = 103
     DEFAULTS = 104
+    TTL_HISTORY = 105
 
 
 class QueueStore:
     """The result of a topic's `QueueRecord`s."""
 
-    __slots__ = ("has_leases", "own", "topology")
+    __slots__ = ("has_leases", "own", "topology", "ttls")
 
     def __init__(self) -> None:
         self.topology: Topology | None = None
         self.has_leases = False
         self.own = QueueSet(None)
+        self.ttls: TtlHistory | None = None
 
     def apply(self, record: QueueRecord) -> None:
         match record:
@@ -65,7 +68,11 @@ class QueueStore:
             case LeasesChanged():
                 self.has_leases = record.has_leases
             case QueueSet():
+                if record.queue != self.own.queue:
+                    self.ttls = None
                 self.own = record
+            case TtlHistory():
+                self.ttls = record
 
     def open_topology(self) -> Topology:
         """Return the topology, creating an empty one on first use."""
@@ -80,6 +87,8 @@ class QueueStore:
             yield LeasesChanged(True)
         if self.own.queue is not None:
             yield self.own
+        if self.ttls is not None:
+            yield self.ttls
 
 
 def _write(record: QueueRecord) -> Writer:
@@ -97,6 +106,8 @@ def _write(record: QueueRecord) -> Writer:
         case Change(Defaults(queue_type, delivery_limit, timeout_ms)):
             numbers = (0 if one is None else one + 1 for one in (delivery_limit, timeout_ms))
             out = Writer(_Kind.DEFAULTS).values(queue_type, *numbers)
+        case TtlHistory(ordinals, ttls_ms):
+            return Writer(_Kind.TTL_HISTORY).values(len(ordinals), *ordinals, *ttls_ms)
         case LeasesChanged():
             return Writer(_Kind.LEASES_CHANGED).values(record.has_leases)
         case QueueSet(Queue() as queue):
@@ -138,6 +149,11 @@ def _read_defaults(data: Reader) -> Defaults:
     return Defaults(data.text(), *(one - 1 if one else None for one in data.numbers(2)))
 
 
+def _read_ttls(data: Reader) -> TtlHistory:
+    count = data.number()
+    return TtlHistory(tuple(data.numbers(count)), tuple(data.numbers(count)))
+
+
 _READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
     _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
@@ -146,6 +162,7 @@ _READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),
     _Kind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
     _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
+    _Kind.TTL_HISTORY: _read_ttls,
     _Kind.QUEUE_UNSET: lambda _data: QueueSet(None),
 }
 FORMAT: Final = RecordFormat(QueueRecord, _write, _READERS)

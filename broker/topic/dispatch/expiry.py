@@ -11,7 +11,7 @@ Append times never decrease, so setting a clock back makes messages expire late,
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from broker.topic.dispatch.dead_letter_port import DeadLetters
@@ -63,6 +63,8 @@ class Expiry:
         self._clock = clock
         self._now_ms = 0
         self._ttl_ms = 0
+        self.ttl_ms_at: Callable[[int], int] | None = None
+        """Returns a further time to live for the entry at an ordinal, or 0."""
         self._dead_letters: DeadLetters | None = None
         self._dead_lettering: dict[int, int] = {}
         self.expired_messages = 0
@@ -127,11 +129,12 @@ class Expiry:
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
         """Return a bitmap of the messages in `mask` that had expired when this turn began."""
-        if not (self._ttl_ms or entry.expires):
+        common_ms = self._ttl_ms if self.ttl_ms_at is None else self._common_ttl_ms(entry)
+        if not (common_ms or entry.expires):
             return 0
         age_ms = self._now_ms - self.start_ms(entry)
         mask &= ~self._host.counts.pending_in(entry.first_ordinal)  # a commit may acknowledge them
-        if self._ttl_ms and age_ms >= self._ttl_ms:
+        if common_ms and age_ms >= common_ms:
             expired = mask
         elif not entry.expires:
             return 0
@@ -145,6 +148,11 @@ class Expiry:
             expired &= ~self.exhausted(entry)  # those must still reach the dead-letter topic
         return expired
 
+    def _common_ttl_ms(self, entry: StoredEntry) -> int:
+        """Return the time to live that all messages of an entry have, or 0."""
+        further_ms = self.ttl_ms_at(entry.first_ordinal) if self.ttl_ms_at else 0
+        return min(self._ttl_ms or further_ms, further_ms or self._ttl_ms)
+
     def start_ms(self, entry: StoredEntry) -> int:
         """Return when the time to live of a visible entry began."""
         released_ms = self._host.transactions.released.time_ms(entry.first_ordinal)
@@ -152,7 +160,7 @@ class Expiry:
 
     def due_ms(self, entry: StoredEntry, mask: int) -> int | None:
         """Return the wall-clock time when the first of these messages expires, or None."""
-        ttls_ms = [ttl_ms for ttl_ms in (self._ttl_ms,) if ttl_ms]
+        ttls_ms = [ttl_ms for ttl_ms in (self._common_ttl_ms(entry),) if ttl_ms]
         if entry.expires:
             ttls_ms += [
                 ttl_ms

@@ -32,6 +32,7 @@ class Peer:
         self.is_reading = asyncio.Event()
         self.is_reading.set()
         self.is_alive = True
+        self.consumers = 0
         self.channels: set[int] = set()
         self.events: dict[str, list[Any]] = defaultdict(list)
         self._reset()
@@ -159,7 +160,7 @@ class Peer:
             case Method.BASIC_DELIVER:
                 seen = await self._message(*values[3:], redelivered=values[2])
                 self.events["delivered"].append(seen)
-                if values[0] != "no_ack":
+                if not values[0].startswith("no_ack"):
                     self.unacknowledged.append(values[1])
             case Method.BASIC_GET_OK:
                 seen = await self._message(*values[2:4], redelivered=values[1], left=values[4])

@@ -659,3 +659,20 @@ async def test_the_delivery_count_survives_a_change_of_owner(cluster, raw, how):
     assert counts == [None, 1, 2]
     await (reader := await cluster.client(node)).consume("q")
     assert await reader.bodies() == [b"poison"]
+
+
+@HOW
+async def test_the_next_owner_knows_which_messages_a_policy_gave_a_time_to_live(cluster, raw, how):
+    await raw.publish("q", b"before")
+    policy = QueuePolicy("short", "^q$", {"message-ttl": 1})
+    await (await cluster.sdk()).admin.queues.set_policy(policy)
+    await raw.publish("q", b"after")
+    await cluster.loaded("q")[1].state.subscriptions["queue"].flushed()
+
+    await cluster.reload("q", how)
+
+    async def is_empty():
+        return not await raw.count("q")
+
+    assert (await raw.get("q")).body == b"before"
+    await eventually(is_empty)

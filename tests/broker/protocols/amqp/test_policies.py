@@ -37,8 +37,10 @@ def test_a_running_queue_follows_its_policy(queues, here, there, is_temporary):
     queues.set_policy(QueuePolicy(queue, queue, to_dead | {"max-length-bytes": 1}))
     assert count(here, queue) == 1
     queues.set_policy(QueuePolicy(queue, queue, to_dead | {"message-ttl": 1}))
+    assert drained(here, queue) == [b"d"]  # it arrived without a time to live
+    publish(here, queue, b"short-lived")
     until(here, lambda: count(here, dead) == 3)
-    assert drained(here, dead) == [b"a", b"c", b"d"]
+    assert drained(here, dead) == [b"a", b"c", b"short-lived"]
 
     queues.delete_policy(queue)
     publish(here, queue, b"e", b"f")

@@ -41,7 +41,8 @@ async def test_policies_apply_to_queues_that_are_not_loaded(boss):
     async def has_expired():
         return "idle" not in [one.name for one in await queues.list(**IN)]
 
-    await holds(boss, "dead", 2 + 1 + 3)
+    await holds(boss, "dead", 2 + 1)
+    assert (await queues.get("ttl", **IN)).messages == 3  # they arrived without a time to live
     await eventually(has_expired)
     found = (await queues.get("length", **IN)).queue
     assert (found.policy, found.policy_definition) == ("length", {"max-length": 1} | TO_DEAD)

@@ -23,6 +23,7 @@ from broker.features.mqtt.store import MqttStore
 from broker.features.queues.records import LeasesChanged, QueueSet
 from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.features.transactions import records as coordinator
 from broker.features.transactions.api import Use
 from broker.topic.state import offset_records as offsets
@@ -106,6 +107,7 @@ RECORDS: dict[str, StateRecord] = {
     "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
     "queue_policy_changed": Change(Policy("é", True, "^a", "queues", -3, b"\x01aV")),
     "queue_defaults_changed": Change(Defaults("quorum", 0, None)),
+    "queue_ttl_history": TtlHistory((0, 2**40), (NO_TTL, 0)),
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
     "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],

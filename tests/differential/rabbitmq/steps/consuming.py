@@ -30,7 +30,11 @@ async def consume(session, by, queue, prefetch=0, no_ack=False, exclusive=False,
     if (peer := await session.peer(by)).consumes:
         return "consumes already"
     await peer.call(Method.BASIC_QOS, 0, prefetch, False)
-    tag, flags = "no_ack" if no_ack else "tag", (False, no_ack, exclusive, False)
+    peer.consumers += 1  # RabbitMQ gives a cancelled consumer's credit to the next with its tag
+    tag, flags = (
+        f"{'no_ack' if no_ack else 'tag'}-{peer.consumers}",
+        (False, no_ack, exclusive, False),
+    )
     await peer.call(Method.BASIC_CONSUME, 0, queue, tag, *flags, encode_table(arguments or {}))
     peer.consumes = tag
     return None
