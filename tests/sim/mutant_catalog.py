@@ -1599,7 +1599,7 @@ CATALOG: tuple[Mutant, ...] = (
             "        if not self._is_busy:\n            self._send()\n"
             "        else:\n"
             "            for one in getattr(self, '_last', ()):\n"
-            "                self._waiting.append(one._replace(on_done=lambda _error: None))\n",
+            "                self.add([one.message], [one.size_bytes], lambda *_: None, None)\n",
         ),
         workload="queues",
     ),

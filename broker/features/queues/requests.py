@@ -20,7 +20,7 @@ from broker.api.connection import RevocableSession
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
 from broker.features.context import RequestContext
-from broker.features.queues.exchanges.appender import Publisher, QueueDeleted
+from broker.features.queues.exchanges.appender import OnStored, Publisher, QueueDeleted
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
@@ -56,6 +56,7 @@ from magnetar.abridge import quoted
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
+    MagnetarError,
     MessageTooLarge,
     NotSupported,
     OperationTimeout,
@@ -73,6 +74,9 @@ FIND_TIMEOUT_S: Final = 2.0
 """Short, because the revocation of other clients waits for a check of permissions."""
 RETRY_S: Final = 0.01
 GENERATED_PREFIX: Final = "amq.gen-"
+
+_REWRITTEN: Final = frozenset(("BCC", "x-death"))
+"""The headers that make `store` change a message."""
 
 
 class ExchangeRequests:
@@ -474,6 +478,26 @@ class ExchangeRequests:
         queues = self._queues_of(topology, message)
         return self._counted(queues) if self.router.has_room(namespace, queues) else None
 
+    def common_route(
+        self, namespace: str, messages: list[Message], size_bytes: int
+    ) -> list[Queue] | None:
+        """Return the queues of messages with one exchange and key, if all have the same ones.
+
+        Return None if one of them might have to wait, or `route` would raise an error.
+        """
+        topology = self.router.follower(namespace).current
+        if topology is None or not self.router.has_room_anywhere(size_bytes):
+            return None
+        different = {one.properties.encoded: one for one in messages}.values()
+        try:
+            queues, *others = [self._queues_of(topology, one) for one in different]
+        except MagnetarError:
+            return None
+        if any(one != queues for one in others):
+            return None
+        self.router.counters.routed += len(messages) if queues else 0
+        return queues
+
     async def route(self, namespace: str, message: Message) -> list[Queue]:
         """Return the queues of a message, once they have room for it.
 
@@ -509,6 +533,26 @@ class ExchangeRequests:
         if "x-death" in message.properties.headers:
             message = as_published(message)
         self.router.publish(namespace, queues, message, on_done, publisher)
+
+    def store_all(
+        self,
+        namespace: str,
+        queues: list[Queue],
+        messages: list[Message],
+        sizes: list[int],
+        on_stored: OnStored,
+        publisher: Publisher,
+    ) -> None:
+        """Like `store` for each message. `sizes` has the `size_bytes` of each."""
+        if (
+            len(queues) == 1
+            and queues[0].rules.overflow != "reject-publish-dlx"
+            and all(_REWRITTEN.isdisjoint(one.properties.headers) for one in messages)
+        ):
+            self.router.publish_all(namespace, queues[0], messages, sizes, on_stored, publisher)
+            return
+        for at, message in enumerate(messages):
+            self.store(namespace, queues, message, partial(on_stored, at, at + 1), publisher)
 
     async def publish(self, principal: Principal, namespace: str, message: Message) -> list[Queue]:
         """Publish one message, and return the queues that have stored it."""

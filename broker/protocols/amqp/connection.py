@@ -15,7 +15,13 @@ from broker.protocols.amqp.channel import Channel
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.login import shake_hands, update_secret
-from broker.protocols.amqp.methods import FRAME_HEADER, Method, decode_method
+from broker.protocols.amqp.methods import (
+    FRAME_HEADER,
+    Method,
+    Publishes,
+    decode_method,
+    peek_publishes,
+)
 from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, ReadBuffer
 from magnetar.errors import MagnetarError
@@ -25,6 +31,7 @@ from magnetar.runtime.log_throttle import LogThrottle
 READ_AHEAD_BYTES: Final = 1 << 20
 MAX_LOGIN_FRAME_BYTES: Final = 32 << 10
 FRAMES_PER_TURN: Final = 768
+FRAMES_PER_MESSAGE: Final = 3
 CLOSE_TIMEOUT_S: Final = 3.0
 """The time for a client to confirm a close, and for the frames of one that has disconnected."""
 MISSED_HEARTBEATS: Final = 4
@@ -233,15 +240,44 @@ class AmqpConnection(asyncio.Protocol):
         return kind, channel, payload
 
     async def _handle_frames(self) -> NoReturn:
-        client = self._client
+        client, received = self._client, self._received
+        frames = single_frames = 0
         while True:
-            for _ in range(FRAMES_PER_TURN):
-                if self._failure is not None:
-                    raise self._failure
+            if self._failure is not None:
+                raise self._failure
+            while not received:
+                await self._more(FRAME_HEADER.size)
+            found = None
+            if not single_frames:
+                max_messages = (FRAMES_PER_TURN - frames) // FRAMES_PER_MESSAGE
+                found = peek_publishes(received, client.max_frame_bytes, max_messages)
+            if found is None:
                 await self._handle(*await self._next_frame())
-                while client.is_write_paused and self._has_unread_responses():
-                    await client.changed.wait()
-            await yield_to_loop()
+                frames, single_frames = frames + 1, max(single_frames - 1, 0)
+            elif await self._publish_together(found):
+                del received[: found.size_bytes]
+                frames += FRAMES_PER_MESSAGE * len(found.contents)
+            else:
+                single_frames = FRAMES_PER_MESSAGE * len(found.contents)
+            while client.is_write_paused and self._has_unread_responses():
+                await client.changed.wait()
+            if frames >= FRAMES_PER_TURN:
+                frames = 0
+                await yield_to_loop()
+
+    async def _publish_together(self, found: Publishes) -> bool:
+        """Return False if the frames must be handled one by one."""
+        if (channel := self._channels.get(found.channel)) is None or channel.is_closing:
+            return False
+        self._method = None
+        self._method, (_, exchange, key, _, immediate) = decode_method(found.method)
+        try:
+            return not immediate and await channel.publishing.publish_together(
+                exchange, key, found.contents
+            )
+        except MagnetarError as error:
+            channel.fail(error, self._method)
+            return True
 
     def _has_unread_responses(self) -> bool:
         limit = self._client.limits.pending_bytes

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from broker.api.refusal import Refusal
 from broker.features.queues.routing.message import Message, address
@@ -24,6 +25,8 @@ HEARTBEAT_FRAME: Final = FRAME_HEADER.pack(HEARTBEAT, 0, 0) + FRAME_END
 _CONTENT: Final = struct.Struct(">HHQ")
 _TAG_AND_FLAGS: Final = struct.Struct(">QB")
 _BASIC: Final = 60
+_CONTENT_START: Final = struct.Struct(">BHIHHQ")
+"""A frame header, followed by the fixed fields of a content header."""
 _SIZES: Final = {"o": 1, "h": 2, "l": 4, "q": 8}
 
 
@@ -192,6 +195,51 @@ def decode_content_header(payload: bytes) -> tuple[int, bytes]:
     if len(payload) < _CONTENT.size or _CONTENT.unpack_from(payload)[0] != _BASIC:
         raise InvalidFrame("invalid content header")
     return _CONTENT.unpack_from(payload)[2], payload[_CONTENT.size :]
+
+
+class Publishes(NamedTuple):
+    """Consecutive messages that have the same `basic.publish` frame."""
+
+    channel: int
+    method: bytes
+    contents: list[tuple[bytes, bytes]]
+    """The encoded properties and the body of each message."""
+    size_bytes: int
+    """The size of all their frames."""
+
+
+def peek_publishes(data: bytearray, max_frame_bytes: int, max_messages: int) -> Publishes | None:
+    """Return the complete, well-framed messages with one body frame each at the start of `data`."""
+    if not data.startswith(_PUBLISH.prefix, FRAME_HEADER.size):
+        return None
+    kind, channel, size = FRAME_HEADER.unpack_from(data)
+    first = data[: size + FRAME_OVERHEAD_BYTES]
+    if kind != METHOD or size > max_frame_bytes or first[FRAME_HEADER.size + size :] != FRAME_END:
+        return None
+    contents: list[tuple[bytes, bytes]] = []
+    at, last = 0, FRAME_END[0]
+    with memoryview(data) as view, suppress(struct.error, IndexError):  # the rest has not arrived
+        while len(contents) < max_messages and data.startswith(first, at):
+            header_at = at + len(first)
+            kind, number, size, class_id, _, body_bytes = _CONTENT_START.unpack_from(
+                data, header_at
+            )
+            body_at = header_at + size + FRAME_OVERHEAD_BYTES
+            end = body_at + FRAME_HEADER.size + body_bytes
+            if not (
+                (kind, number, class_id) == (HEADER, channel, _BASIC)
+                and _CONTENT.size <= size <= max_frame_bytes
+                and 0 < body_bytes <= max_frame_bytes
+                and FRAME_HEADER.unpack_from(data, body_at) == (BODY, channel, body_bytes)
+                and data[body_at - 1] == data[end] == last
+            ):
+                break
+            properties = view[header_at + _CONTENT_START.size : body_at - 1].tobytes()
+            contents.append((properties, view[end - body_bytes : end].tobytes()))
+            at = end + 1
+    if not contents:
+        return None
+    return Publishes(channel, bytes(first[FRAME_HEADER.size : -1]), contents, at)
 
 
 def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list[bytes]:

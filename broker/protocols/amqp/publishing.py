@@ -31,6 +31,7 @@ OUTCOME_BYTES: Final = 100
 PERMITTED_S: Final = 1.0
 MAX_PERMITTED: Final = 1_000
 _REPLY_TO: Final = REPLY_TO.encode()
+_MORE_KEYS: Final = frozenset(("CC", "BCC"))
 
 
 @dataclass(slots=True)
@@ -118,13 +119,53 @@ class Publishing:
             message = Message(incoming.exchange, incoming.routing_key, incoming.properties, body)
             if self._client.broker.access.on:
                 await self._authorize(message)
-            self._count(message)
+            self._count(message, 1, len(body))
             if self.transaction is None:
                 self._buffer(-self._buffered_bytes)
                 await self._publish(message, incoming.is_mandatory)
             else:
                 self._buffer(message.size_bytes - len(body))
                 self.transaction.append((message, incoming.is_mandatory))
+
+    async def publish_together(
+        self, exchange: str, key: str, contents: list[tuple[bytes, bytes]]
+    ) -> bool:
+        """Publish complete messages, given as their encoded properties and their bodies.
+
+        Publish none and return False, unless all are valid, have the same queues and need not wait.
+        """
+        client, requests = self._client, self._client.requests
+        if self.incoming is not None or self.transaction is not None:
+            return False
+        try:
+            parsed = {one: self._checked(parse_properties(one)) for one in dict(contents)}
+        except MagnetarError:
+            return False
+        messages = [Message(exchange, key, parsed[encoded], body) for encoded, body in contents]
+        sizes = [one.size_bytes for one in messages]
+        body_sizes = [len(body) for _, body in contents]
+        if (
+            max(body_sizes) > client.max_message_bytes
+            or client.buffered_bytes + client.pending_bytes + sum(sizes)
+            > client.limits.pending_bytes
+            or any(one.headers.keys() & _MORE_KEYS for one in parsed.values())
+        ):
+            return False
+        if client.broker.access.on:
+            await self._authorize(messages[0])
+        if not (queues := requests.common_route(client.namespace, messages, sum(sizes))):
+            return False
+        self._count(messages[0], len(messages), sum(body_sizes))
+        await requests.check_routed(client.principal, client.namespace, queues)
+        first = self._published + 1
+        self._published += len(messages)
+        client.pending_bytes += sum(sizes)
+
+        def stored(start: int, end: int, error: MagnetarError | None) -> None:
+            self._stored(first + start, end - start, sum(sizes[start:end]), error)
+
+        requests.store_all(client.namespace, queues, messages, sizes, stored, client.publisher)
+        return True
 
     async def _check_size(self, size_bytes: int) -> None:
         """Read the limit again, because the policy may have changed. Raises MessageTooLarge."""
@@ -171,14 +212,14 @@ class Publishing:
             await client.requests.check_publish(client.principal, client.namespace, message)
             self._permitted.add(names)
 
-    def _count(self, message: Message) -> None:
+    def _count(self, message: Message, messages: int, body_bytes: int) -> None:
         client, exchange = self._client, message.exchange
         if (target := (exchange, "" if exchange else message.routing_key)) not in self._targets:
             client.use(PRODUCE, routing_resource(client.namespace, exchange, None, target[1]))
             if len(self._targets) >= MAX_PERMITTED:
                 self._targets.clear()
             self._targets.add(target)
-        client.traffic.count_in(1, len(message.body))
+        client.traffic.count_in(messages, body_bytes)
 
     # --- storing
 
@@ -192,13 +233,13 @@ class Publishing:
         self._published = number = self._published + 1
         if queues:
             client.pending_bytes += (size_bytes := message.size_bytes)
-            on_done = partial(self._stored, number, size_bytes)
+            on_done = partial(self._stored, number, 1, size_bytes)
             client.requests.store(client.namespace, queues, message, on_done, client.publisher)
             return
         if is_mandatory and not self._is_closed:
             fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
             client.send_message(self._number, message.without_bcc(), Method.BASIC_RETURN, *fields)
-        self._stored(number, 0, None)
+        self._stored(number, 1, 0, None)
 
     async def _route_when_possible(self, message: Message) -> list[Queue]:
         client = self._client
@@ -219,9 +260,10 @@ class Publishing:
         finally:
             client.send(0, Method.CONNECTION_UNBLOCKED)
 
-    def _stored(self, number: int, size_bytes: int, error: MagnetarError | None) -> None:
-        self._client.pending_bytes += OUTCOME_BYTES - size_bytes
-        self._outcomes[number] = error
+    def _stored(self, first: int, count: int, size_bytes: int, error: MagnetarError | None) -> None:
+        self._client.pending_bytes += count * OUTCOME_BYTES - size_bytes
+        for number in range(first, first + count):
+            self._outcomes[number] = error
         if not self._is_confirming:
             self._is_confirming = True
             asyncio.get_running_loop().call_soon(self._confirm)

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
 
 from broker.cluster.links.link import Link
 from broker.cluster.links.link_pb2 import Request, Response
 from broker.features.queues.routing.message import Message, encode_messages
 from broker.features.queues.routing.values import Queue
-from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import take_batch
 from magnetar.abridge import quoted
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge, ProducerBusy
 
 MAX_BATCH_BYTES: Final = 128 << 10
+
+OnStored = Callable[[int, int, MagnetarError | None], None]
+"""Gets the start and the end of a slice of the given messages, and their error or None."""
 
 
 class QueueFull(BacklogQuotaExceeded):
@@ -42,12 +48,20 @@ class Publisher:
             appender.remove(self)
 
 
-class _Waiting(NamedTuple):
+@dataclass(slots=True)
+class _Waiting:
     message: Message
     size_bytes: int
     deliver_at_ms: int
-    on_done: OnDone
+    on_stored: OnStored
+    index: int
     publisher: Publisher | None
+
+
+def _report(finished: Iterable[_Waiting], error: MagnetarError | None) -> None:
+    for on_stored, group in groupby(finished, attrgetter("on_stored")):
+        together = [*group]
+        on_stored(together[0].index, together[-1].index + 1, error)
 
 
 class Appender:
@@ -71,11 +85,19 @@ class Appender:
         return len(self._waiting)
 
     def add(
-        self, message: Message, size_bytes: int, on_done: OnDone, publisher: Publisher | None
+        self,
+        messages: list[Message],
+        sizes: list[int],
+        on_stored: OnStored,
+        publisher: Publisher | None,
     ) -> None:
-        """Queue a message. `on_done` is called once the owner has stored or refused it."""
-        due_ms = self._clock.wall_ms() + message.delay_ms if self._queue.holds_delayed else 0
-        self._waiting.append(_Waiting(message, size_bytes, due_ms, on_done, publisher))
+        """Queue messages. `on_stored` is called for each slice that is stored or refused."""
+        is_delayed = self._queue.holds_delayed
+        for index, message in enumerate(messages):
+            due_ms = self._clock.wall_ms() + message.delay_ms if is_delayed else 0
+            self._waiting.append(
+                _Waiting(message, sizes[index], due_ms, on_stored, index, publisher)
+            )
         if not self._is_busy:
             self._is_busy = True
             asyncio.get_running_loop().call_soon(self._send)
@@ -160,11 +182,12 @@ class Appender:
         if error is None and stored < len(taken):
             error = QueueFull(f"queue {quoted(self._queue.name)} has reached its length limit")
         asyncio.get_running_loop().call_soon(self._send)
-        for number, one in enumerate(taken):
-            one.on_done(None if number < stored else error)
+        _report(taken[:stored], None)
+        _report(taken[stored:], error)
 
     def fail(self, error: MagnetarError) -> None:
         """Fail the messages that have not been sent."""
         self._forget_publishers()
         while self._waiting:
-            self._waiting.popleft().on_done(error)
+            failed, self._waiting = self._waiting, deque()
+            _report(failed, error)

@@ -7,11 +7,12 @@ import logging
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
+from typing import Final
 
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
 from broker.features.queues.context import RoutingCounters
-from broker.features.queues.exchanges.appender import Publisher, QueueDeleted, QueueFull
+from broker.features.queues.exchanges.appender import OnStored, Publisher, QueueDeleted, QueueFull
 from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
@@ -24,6 +25,8 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import AlreadyClosed, BacklogQuotaExceeded, MagnetarError, TopicNotFound
 from magnetar.runtime.log_throttle import LogThrottle
+
+_STOPPING: Final = "the broker is stopping; use another one"
 
 _log = logging.getLogger(__name__)
 _refusals = LogThrottle()
@@ -102,6 +105,10 @@ class Router:
         pending = self._pending
         return pending.is_low() or not queues or pending.has_room(*_accounts(namespace, queues))
 
+    def has_room_anywhere(self, size_bytes: int) -> bool:
+        """Return whether every queue would still have room with so many more pending bytes."""
+        return self._pending.is_low(size_bytes)
+
     async def until_room(self, namespace: str, queues: Sequence[Queue], size_bytes: int) -> None:
         """Wait, in the order of arrival, until each of the queues has had room for a message."""
         tenant, names = _accounts(namespace, queues)
@@ -145,8 +152,11 @@ class Router:
             else:
                 self._pending.release_topic(tenant, name, size_bytes)
 
-        def appended(queue: Queue, name: str, error: MagnetarError | None) -> None:
-            if isinstance(error, QueueFull) and queue.rules.overflow == "reject-publish-dlx":
+        def appended(
+            queue: Queue, name: str, _start: int, _end: int, error: MagnetarError | None
+        ) -> None:
+            is_full = isinstance(error, QueueFull) and not is_retried
+            if is_full and queue.rules.overflow == "reject-publish-dlx":
                 task = asyncio.create_task(self._dead_letter(namespace, queue, visible))
                 self._dead_lettering.add(task)
                 task.add_done_callback(self._dead_lettering.remove)
@@ -158,11 +168,35 @@ class Router:
         self._pending.take(tenant, names, size_bytes)
         for queue, name in zip(queues, names, strict=True):
             if self._is_closed:
-                stored(queue, name, AlreadyClosed("the broker is stopping; use another one"))
+                stored(queue, name, AlreadyClosed(_STOPPING))
             else:
                 copy = message if queue.holds_delayed else visible  # it is routed again
-                report = partial(stored if is_retried else appended, queue, name)
-                self.link(namespace, queue).appender.add(copy, size_bytes, report, publisher)
+                report = partial(appended, queue, name)
+                self.link(namespace, queue).appender.add([copy], [size_bytes], report, publisher)
+
+    def publish_all(
+        self,
+        namespace: str,
+        queue: Queue,
+        messages: list[Message],
+        sizes: list[int],
+        on_stored: OnStored,
+        publisher: Publisher,
+    ) -> None:
+        """Like `publish`, for messages without `BCC` and a queue without `reject-publish-dlx`."""
+        tenant, names = _accounts(namespace, [queue])
+
+        def stored(start: int, end: int, error: MagnetarError | None) -> None:
+            failure = None if isinstance(error, QueueDeleted) else error
+            self._pending.release(tenant, names, sum(sizes[start:end]))
+            self.counters.refused += 0 if failure is None else end - start
+            on_stored(start, end, failure)
+
+        self._pending.take(tenant, names, sum(sizes))
+        if self._is_closed:
+            stored(0, len(messages), AlreadyClosed(_STOPPING))
+        else:
+            self.link(namespace, queue).appender.add(messages, sizes, stored, publisher)
 
     async def _dead_letter(self, namespace: str, queue: Queue, message: Message) -> None:
         """Publish a message that a full queue has refused. As it is not confirmed, try once."""
