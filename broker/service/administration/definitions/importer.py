@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from broker.access.audit import audited
 from broker.access.context import require_principal
 from broker.service.administration.definitions.plan import (
+    AT_ONCE,
     Phase,
     Plan,
     Services,
@@ -87,7 +88,7 @@ class DefinitionsImporter:
 
         try:
             for phase in Phase:
-                await run_steps(in_time(phase))
+                await run_steps(in_time(phase), 1 if phase is Phase.LATE_POLICIES else AT_ONCE)
         except MagnetarError as error:
             raise reworded(error, f"{error}; {INCOMPLETE}") from error
         return total - started

@@ -66,15 +66,19 @@ class Services:
 
 
 class Phase(IntEnum):
-    """The order of the changes. Clients get access last, so that they find everything."""
+    """The order of the changes. Clients get access last, so that they find everything.
+
+    A policy applies to waiting messages at once. In a namespace that has queues, it therefore
+    follows its dead-letter targets and the policies that override it, one at a time (Q7).
+    """
 
     TENANTS = auto()
     NAMESPACES = auto()
     POLICIES = auto()
     EXCHANGES = auto()
     QUEUES = auto()
-    LATE_DEFAULTS = auto()
     BINDINGS = auto()
+    LATE_POLICIES = auto()
     USERS = auto()
     PERMISSIONS = auto()
 
@@ -102,7 +106,7 @@ def about(what: str) -> Iterator[None]:
         raise reworded(error, f"{what}: {error}") from error
 
 
-async def run_steps(steps: Iterable[Step]) -> None:
+async def run_steps(steps: Iterable[Step], at_once: int = AT_ONCE) -> None:
     """Run several steps at a time. After an error, start no more and raise it."""
     remaining, has_failed = iter(steps), False
 
@@ -117,7 +121,7 @@ async def run_steps(steps: Iterable[Step]) -> None:
                 raise
             await yield_to_loop()
 
-    await all_done(work() for _ in range(AT_ONCE))
+    await all_done(work() for _ in range(at_once))
 
 
 class Plan:
@@ -240,24 +244,37 @@ class Plan:
 
     def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         stored = found.policies
-        for one in _unique(wanted.policies, lambda x: (x.name, x.is_operator)):
+        phase = Phase.LATE_POLICIES if found.queues else Phase.POLICIES
+        unique = _unique(wanted.policies, lambda x: (x.name, x.is_operator))
+        for one in sorted(unique, key=lambda x: (x.is_operator, -x.priority, x.name)):
             what = f"policy {quoted(one.name)} in {name}"
             with about(what):
                 rules = one.pattern, one.apply_to, one.priority, encode_table(one.definition)
             policy = Policy(one.name, one.is_operator, *rules)
             if (before := stored.by_key.get((one.is_operator, one.name))) != policy:
-                self._set_policy(Phase.POLICIES, what, name, policy)
+                self._set_policy(phase, what, name, policy)
                 self._definitions.notes += [f"{what} replaces one of that name"] if before else []
         keys = {*stored.by_key, *((one.is_operator, one.name) for one in wanted.policies)}
         if len(keys) > MAX_POLICIES:
             raise InvalidArgument(f"it would have {len(keys):,} policies; use {MAX_POLICIES:,}")
-        phase = Phase.POLICIES
+        self._defaults(name, wanted, stored.defaults, phase)
+
+    def _defaults(
+        self, name: str, wanted: NamespaceDefinitions, stored: Defaults, phase: Phase
+    ) -> None:
+        """Plan the limits for `phase`, and the queue type for before the new queues."""
         if not self._definitions.is_own:
-            wanted.defaults = _completed(stored.defaults, wanted.defaults)
-        elif wanted.defaults.queue_type == QUORUM and any(map(_lacks_type, wanted.queues)):
-            phase = Phase.LATE_DEFAULTS  # these queues are older than the default type
-        if (defaults := Defaults(*astuple(wanted.defaults))) != stored.defaults:
-            self._set_policy(phase, f"defaults of {name}", name, defaults)
+            wanted.defaults = _completed(stored, wanted.defaults)
+        early = final = Defaults(*astuple(wanted.defaults))
+        if phase is Phase.LATE_POLICIES:
+            early = replace(stored, queue_type=final.queue_type)
+        is_older = self._definitions.is_own and any(map(_lacks_type, wanted.queues))
+        if is_older and final.queue_type == QUORUM:  # these queues are older than the default type
+            early = replace(early, queue_type=stored.queue_type)
+        if early != stored:
+            self._set_policy(Phase.POLICIES, f"defaults of {name}", name, early)
+        if final != early:
+            self._set_policy(Phase.LATE_POLICIES, f"defaults of {name}", name, final)
 
     def _set_policy(self, phase: Phase, what: str, name: str, item: Policy | Defaults) -> None:
         async def check() -> None:

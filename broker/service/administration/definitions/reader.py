@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from shlex import quote
 from typing import Any, Final, TypeVar
 
 from broker.features.queues.routing.policies import CLASSIC, QUORUM, policy_keys
@@ -128,9 +129,9 @@ class _Reader:
         """The users and virtual hosts with topic permissions."""
 
     def read(self, tenant: str) -> Definitions:
-        file = self._file
+        file, unnamed = self._file, self._host_of_file()
         if "metadata" in file.fields:  # the export of one virtual host
-            self._virtual_host(file, "/")
+            self._virtual_host(file, unnamed)
         for entry in () if self._is_one_host else file.entries("vhosts"):
             self._virtual_host(entry, entry.get("name", str))
         for section, add in (
@@ -144,7 +145,7 @@ class _Reader:
             ("permissions", self._permission),
         ):
             for entry in file.entries(section):
-                host = "/" if self._is_one_host else entry.get("vhost", str, "/")
+                host = "/" if self._is_one_host else entry.get("vhost", str, unnamed)
                 if (namespace := self._namespace(host)) is not None:
                     add(entry, host, namespace)
         for host, namespace in self._hosts.items():
@@ -159,6 +160,18 @@ class _Reader:
         return self._found
 
     # --- virtual hosts
+
+    def _host_of_file(self) -> str:
+        """Return the virtual host of the items that name none: `/`, unless its name is chosen."""
+        name = self._file.get("original_vhost_name", str, "/")
+        if name in self._chosen and not self._is_one_host:
+            return name
+        if name != "/" and "/" not in self._chosen:
+            self._found.notes.append(
+                f"the export of virtual host {quoted(name)} goes to {namespace_of('/')}; for its"
+                f" clients to keep their URL, give --vhost {quote(f'{name}={namespace_of(name)}')}"
+            )
+        return "/"
 
     def _namespace(self, host: str) -> NamespaceDefinitions | None:
         if host not in self._hosts:

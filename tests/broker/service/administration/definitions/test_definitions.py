@@ -224,3 +224,42 @@ def test_what_cannot_be_carried_over_is_listed_and_gives_no_access():
     assert found.namespaces["public/default"].permissions == [PatternPermission("sees")]
     with pytest.raises(InvalidArgument, match="no virtual host 'near'"):
         read_definitions(document, "public", {"near": ""})
+
+
+async def test_policies_apply_to_waiting_messages_only_with_their_targets_and_exceptions(
+    node, admin, monkeypatch
+):
+    async with client(node, "root") as root:
+        for queue in ("jobs", "kept"):
+            await admin.queues.create(queue)
+            await root.publish("", queue, b"confirmed")
+    limit = {"max-length": 0, "dead-letter-exchange": "failed"}
+    document = {
+        "policies": [
+            {"name": "all", "pattern": "jobs|kept", "definition": limit},
+            {"name": "kept", "pattern": "kept", "definition": {"max-length": 9}, "priority": 1},
+        ],
+        "exchanges": [{"name": "failed", "type": "fanout"}],
+        "queues": [{"name": "dead"}],
+        "bindings": [{"source": "failed", "destination": "dead", "destination_type": "queue"}],
+    }
+    monkeypatch.setattr("broker.protocols.rpc.administration.definition_calls.STEP_S", 0)
+
+    await admin.exchanges.import_definitions(document)
+
+    async def lengths():
+        return [(await admin.queues.get(one)).messages for one in ("jobs", "kept", "dead")]
+
+    await eventually(lengths, [0, 1, 1])
+
+
+def test_the_export_of_one_virtual_host_is_known_by_its_name():
+    document = {"original_vhost_name": "sales", "metadata": {}, "queues": [{"name": "q"}]}
+
+    for name in ("sales", "/"):
+        found = read_definitions(document, "public", {name: "shop/eu"})
+        assert ([*found.namespaces], found.notes) == (["shop/eu"], [])
+        assert len(found.namespaces["shop/eu"].queues) == 1
+    found = read_definitions(document, "public", {})
+    assert [*found.namespaces] == ["public/default"]
+    assert "--vhost sales=public/sales" in found.notes[0]
