@@ -351,14 +351,13 @@ class ExchangeRequests:
             await self._check_any_queue(principal, namespace)
 
     async def _is_plain_topic(self, namespace: str, name: str) -> bool:
-        """Return whether a topic of this name exists, and is not a queue."""
+        """Return whether a topic of this name exists, and stores no queue."""
         find = partial(self._context.catalog.find, named_topic(namespace, name))
         # A queue is listed for longer than it has its topic, so look before and after.
-        return bool(
-            await find()
-            and name not in (await self.router.topology(namespace)).queues
-            and await find()
-        )
+        if not await find():
+            return False
+        queue = (await self.router.topology(namespace)).queues.get(name)
+        return (queue is None or bool(queue.incarnation)) and bool(await find())
 
     async def declare_queue(
         self, principal: Principal, namespace: str, wanted: Queue, *, is_generated: bool = False

@@ -84,6 +84,9 @@ async def test_patterns_hold_on_every_port_until_they_are_denied_or_removed(made
                     await refused()
 
             async with as_role(node, "clerk") as raw:
+                await raw.declare("bills-log", exclusive=True)  # it can end at any moment
+                with pytest.raises(Unauthorized, match="lacks"):
+                    await clerk.admin.queues.create("bills-log", namespace=SALES)
                 await raw.consume(await raw.declare("bills-1"))
                 await boss.admin.acls.create(
                     SALES, [Acl("User:clerk", "read", "topic", "bills-1", permission="deny")]
