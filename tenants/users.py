@@ -226,6 +226,16 @@ class UserAdministration:
 
         return await self._change(tenant, name, change)
 
+    async def set_no_password(self, tenant: str, name: str) -> UserRecord:
+        """Remove a user's passwords, or create the user without one if it is missing."""
+
+        async def change(record: UserRecord) -> UserRecord:
+            return replace(record, passwords=())
+
+        with suppress(ResourceNotFound):
+            return await self._change(tenant, name, change)
+        return await self._create(UserRecord(tenant, user_name(name), (), ()))
+
     async def end_rotation(self, tenant: str, name: str) -> UserRecord:
         """Remove the previous password, if there is one."""
 

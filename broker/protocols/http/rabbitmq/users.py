@@ -114,10 +114,12 @@ async def _put(call: Call) -> Reply:
     found = None
     with suppress(ResourceNotFound):
         found = await users.get(tenant, name)
-    if found is None or hashed:
+    if not password and not hashed:
+        await users.set_no_password(tenant, name)
+    elif found is None or hashed:
         groups, hashed = found.groups if found else (), hashed and f"$rabbitmq${hashed}"
         await users.create(tenant, name, password, groups, hashed, overwrite=True)
-    elif password:
+    else:
         await users.set_password(tenant, name, password)
     await _set_administrator(call, tenant, name, wanted=ADMINISTRATOR in tags)
     if MONITORING in tags or (found and MONITORING in (found.tags or ())):

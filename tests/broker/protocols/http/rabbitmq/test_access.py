@@ -94,8 +94,21 @@ def test_the_tag_monitoring_shows_the_queues_until_it_is_removed(shop):
     for users in (shop.get("users"), shop.get("definitions")["users"]):
         assert [x["tags"] for x in users if x["name"] == "eye"] == [["policymaker", "monitoring"]]
 
-    assert shop("PUT", "users/eye", {"tags": []}).status == 204
+    assert shop("PUT", "users/eye", {"password_hash": hashed("p"), "tags": []}).status == 204
     until(lambda: eye("GET", "queues/@").status == 401)
+
+
+@pytest.mark.parametrize("password", [{}, {"password_hash": ""}])
+def test_a_user_that_is_put_without_a_password_has_none(api, password):
+    path, own = f"users/u{api.host}", api.as_user((f"u{api.host}", "p"))
+    api.create(path, {"tags": "management", **password})
+    assert api("PUT", path, {"password_hash": hashed("p"), "tags": "management"}).status == 204
+    until(lambda: own("GET", "whoami").status == 200)
+
+    assert api("PUT", path, {"tags": "management", **password}).status == 204
+
+    until(lambda: own("GET", "whoami").status == 401)
+    assert api("DELETE", path).status == 204
 
 
 def test_a_role_without_permissions_gets_empty_lists(api, connect):
