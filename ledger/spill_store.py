@@ -1,7 +1,7 @@
 """Stores messages that do not fit into a broker's memory, in ledgers that end with the broker.
 
 A ledger is listed under the broker's incarnation before it is created. Any broker deletes the
-ledgers of an incarnation that is no longer registered.
+ledgers of an incarnation that is no longer registered (Q8).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Former defects that the lifecycle test must find, each as replacements of source text."""
+"""Defects that the lifecycle test must find, each as replacements of source text."""
 
 from __future__ import annotations
 
@@ -231,5 +231,18 @@ CATALOG = (
         ),
         sites=1,
         symptom="whose timestamp has not expired",
+    ),
+    Mutant(
+        "full_listener_drops_messages",
+        "Q8: a full queue in memory drops unacknowledged messages instead of spilling them",
+        (
+            Change(
+                "broker/topic/retention/memory_keeper.py",
+                "if self.keeps_unacknowledged and not self._is_oldest_acknowledged():",
+                "if False:",
+            ),
+        ),
+        sites=1,
+        symptom="a listener lacks its messages",
     ),
 )

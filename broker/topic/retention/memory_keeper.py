@@ -145,7 +145,7 @@ class MemoryKeeper:
                 break
 
     def drop_oldest(self) -> bool:
-        """Drop the oldest segment. Return False if there is none."""
+        """Drop the oldest segment. Return False if there is none, or a queue needs it (Q8)."""
         if self._memory is None or self._log is None or not self._memory.record.ledgers:
             return False
         if self.keeps_unacknowledged and not self._is_oldest_acknowledged():

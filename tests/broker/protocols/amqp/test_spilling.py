@@ -9,9 +9,10 @@ import pytest
 from broker.protocols.amqp.methods import Method
 from broker.settings import BrokerLimits
 from ledger.run_writer import SequentialWriter
-from magnetar.errors import LedgerClosed
+from magnetar.errors import BacklogQuotaExceeded, LedgerClosed
 from metadata.spilled_ledgers import SpilledLedgers
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.amqp.raw import Closed
 from tests.broker.protocols.amqp.test_failures import cluster, short_leases
 
 __all__ = ["cluster", "short_leases"]
@@ -130,10 +131,10 @@ async def test_a_failed_spill_is_repeated_and_loses_nothing(cluster, monkeypatch
     await until_deleted(node, failed)
 
 
-async def test_the_quota_of_a_listener_closes_no_channel_without_confirms(cluster):
+async def test_the_quota_of_a_listener_closes_no_channel_and_confirms_nothing_it_drops(cluster):
     raw, queue = await listener(cluster, await cluster.add())
     await raw.bind(await raw.declare("orders"), "amq.fanout")
-    admin = (await cluster.sdk()).admin
+    admin = (sdk := await cluster.sdk()).admin
     await admin.policies.set({"backlog_quota_bytes": -1}, topic="orders")
     quota = {"backlog_quota_bytes": 100_000, "backlog_quota_policy": "producer_reject"}
     await admin.policies.set(quota, namespace="public/default")
@@ -148,3 +149,13 @@ async def test_the_quota_of_a_listener_closes_no_channel_without_confirms(cluste
     raw.start_publishing("", *BODIES, exchange="amq.fanout")
 
     assert await raw.count("orders") == len(BODIES) > await raw.count(queue)
+    kept, publisher = await raw.count(queue), await cluster.client(cluster.nodes[0])
+    publisher.start_publishing("", BODIES[0], exchange="amq.fanout")
+    assert await publisher.confirmed() == [1]
+    with pytest.raises(BacklogQuotaExceeded):
+        await sdk.publish("amq.fanout", "", BODIES[0])
+    await raw.call(Method.TX_SELECT)
+    raw.start_publishing("", BODIES[0], exchange="amq.fanout")
+    assert await raw.count(queue) == kept
+    with pytest.raises(Closed, match="406"):
+        await raw.call(Method.TX_COMMIT)
