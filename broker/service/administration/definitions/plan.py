@@ -329,7 +329,8 @@ class Plan:
         requests, seen = self._requests, {*found.bindings()}
         exchanges = {x.name: x.type for x in wanted.exchanges}
         exchanges |= {x.name: x.type for x in found.exchanges.values()}
-        queues = {x.name for x in (*wanted.queues, *found.queues.values()) if not _is_held(x)}
+        queues = {x.name for x in wanted.queues}
+        queues |= {x.name for x in found.queues.values() if not x.holder}
         for one in wanted.bindings:
             with about(what := f"binding from {quoted(one.exchange)} to {quoted(one.destination)}"):
                 destinations = exchanges if one.to_exchange else queues
@@ -385,7 +386,7 @@ class Plan:
 
     async def _users_of(self, tenant: str, users: list[User]) -> None:
         services, limit = self._services, (await self._tenant(tenant)).max_users
-        names, administrators = set[str](), ()
+        names, administrators = set[str](), tuple[str, ...]()
         with suppress(ResourceNotFound):  # the tenant is new
             names = {*await services.users.list(tenant)}
             administrators = (await services.tenants.get_tenant(tenant)).admin_roles
@@ -455,7 +456,3 @@ def _completed(stored: Defaults, given: QueueDefaults) -> QueueDefaults:
 
 def _lacks_type(queue: QueueInfo) -> bool:
     return queue.durable and not queue.auto_delete and "x-queue-type" not in queue.arguments
-
-
-def _is_held(queue: QueueInfo | Queue) -> bool:
-    return isinstance(queue, Queue) and bool(queue.holder)
