@@ -143,7 +143,7 @@ async def publish_large_message(world: World, site: Site) -> None:
             await producer.send(value)
         await site.admin.topics.unload(name.full)
         fetched = await _at_leader(site, "root", name, lambda x: x.fetch(name.local))
-        is_whole = wire.values_in(fetched.records) == {0: value}
+        is_whole = [*wire.values_in(fetched.records).values()] == [value]
         require(is_whole, LOST, f"{name} lacks its large message")
 
 
@@ -151,9 +151,13 @@ async def publish_large_message(world: World, site: Site) -> None:
 async def retain_future_timestamp(world: World, site: Site) -> None:
     """Check that retention deletes an expired record, and keeps one whose timestamp is ahead."""
     async with _temporary_topic(site, {"retention_minutes": 1}) as name:
+        offsets = []  # after a restore, they do not begin at 0
         for ahead_ms in (0, 30 * 60_000, 0):
             content = wire.batch((world.clock.wall_ms() + ahead_ms, None, b"x", ()))
-            await _at_leader(site, "root", name, lambda x, one=content: x.produce(name.local, one))
+            stored = await _at_leader(
+                site, "root", name, lambda x, one=content: x.produce(name.local, one)
+            )
+            offsets.append(stored.base_offset)
             await site.admin.topics.unload(name.full)  # so that each has its own ledger
         await pass_time(world, JUMPS_MS[0])
 
@@ -161,8 +165,12 @@ async def retain_future_timestamp(world: World, site: Site) -> None:
             await site.maintain()
             return (await _at_leader(site, "root", name, lambda x: x.offset(name.local, -2))).offset
 
-        await until(start, f"retention has deleted the expired record of {name}")
-        require(await start() == 1, LOST, f"{name} lacks a record whose timestamp has not expired")
+        async def is_deleted() -> bool:
+            return await start() > offsets[0]
+
+        await until(is_deleted, f"retention has deleted the expired record of {name}")
+        is_kept = await start() == offsets[1]
+        require(is_kept, LOST, f"{name} lacks a record whose timestamp has not expired")
 
 
 @dataclass
