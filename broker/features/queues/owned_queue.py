@@ -17,7 +17,7 @@ from broker.features.queues.length import QueueLength
 from broker.features.queues.limits import max_batch_bytes, unacknowledged_limits
 from broker.features.queues.records import QueueStore
 from broker.features.queues.routing.message import ZERO_TTL_MS
-from broker.features.queues.routing.policies import Policies
+from broker.features.queues.routing.policies import QUORUM, Policies
 from broker.features.queues.routing.values import Queue, QueueCounts, QueueRules
 from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.topic.dispatch.consumer_session import ConsumerSession
@@ -266,7 +266,30 @@ class OwnedQueue:
                 f"cannot consume exclusively: queue {name} has other consumers; cancel them first,"
                 " or consume without the exclusive flag"
             )
+        last = next(reversed(self._consumers), consumer)
         self._consumers[consumer] = self._unused_since_s = None
+        if self.rules.single_active_consumer and consumer.attach.priority > last.attach.priority:
+            self._rank_consumers()
+
+    def _rank_consumers(self) -> None:
+        """Sort by priority. In a quorum queue, that can replace the active consumer."""
+        active, *others = self._consumers
+        if self.rules.queue_type == QUORUM:
+            ranked = sorted(self._consumers, key=_by_priority)
+        else:
+            ranked = [active, *sorted(others, key=_by_priority)]
+        self._consumers = dict.fromkeys(ranked)
+        if ranked[0] is not active:
+            self._leaving[active] = None
+            active.session.permits = 0
+            self._set_reading(active, False)
+            self.settled()
+
+    def settled(self) -> None:
+        """Let the next single active consumer begin, if the replaced ones hold no messages."""
+        for one in [x for x in self._leaving if x in self._consumers and not x.session.held]:
+            del self._leaving[one]
+            self.apply_credit(next(iter(self._consumers)))
 
     async def expire_short_lived(self) -> None:
         """Expire the messages that a new consumer would otherwise keep by `WAITING_TTL_MS`."""
@@ -286,7 +309,8 @@ class OwnedQueue:
             self._leaving[consumer] = None
         consumer.session.permits = 0
         if self.rules.single_active_consumer and self._consumers:
-            self.apply_credit(next(iter(self._consumers)))
+            self._leaving.pop(first := next(iter(self._consumers)), None)
+            self.apply_credit(first)
         self.wake()
 
     def apply_credit(self, consumer: LinkedConsumer) -> None:
@@ -295,7 +319,7 @@ class OwnedQueue:
         if (consumer is first and not self._leaving) or (
             consumer in self._consumers and not self.rules.single_active_consumer
         ):
-            if session.permits <= 0 and self.rules.queue_type == "quorum":
+            if session.permits <= 0 and self.rules.queue_type == QUORUM:
                 # In a classic queue, a full consumer keeps its place until a message passes it.
                 self.subscription.dispatcher.sender.picker.served(session)
             session.permits = 0
@@ -408,6 +432,10 @@ class OwnedQueue:
             await self.delete_if_unused()
             return RETRY_S
         return left_s
+
+
+def _by_priority(consumer: LinkedConsumer) -> int:
+    return -consumer.attach.priority
 
 
 def _ttl_ms(rules: QueueRules) -> int:

@@ -290,10 +290,10 @@ class QueueSession:
             result.add_done_callback(self._acknowledged)
         if self._cancelled:
             self._close_finished()
+        self._queue.settled()
         has_requeued = any(one.kind == pb.Outcome.REQUEUE for one in settle.outcomes)
-        if (
-            has_requeued and self._queue.rules.queue_type == CLASSIC
-        ):  # a quorum queue delivers first
+        # A quorum queue first delivers the requeued messages.
+        if has_requeued and self._queue.rules.queue_type == CLASSIC:
             with suppress(MagnetarError):  # the timer tries again
                 await self._queue.enforce_length()
 
