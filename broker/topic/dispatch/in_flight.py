@@ -101,6 +101,13 @@ class InFlightEntries:
                 found[sent.first_ordinal] = found.get(sent.first_ordinal, 0) | part.mask
         return found
 
+    def mask_of(self, entry: StoredEntry) -> int:
+        """Return a bitmap of one entry's in-flight messages. Unlike `masks`, it visits no other."""
+        mask, sent = 0, self.entries.get((entry.ledger_id, entry.entry_id))
+        for part in () if sent is None else sent.parts:
+            mask |= part.mask
+        return mask
+
     def add(
         self,
         entry: StoredEntry,

@@ -192,9 +192,8 @@ class BacklogExpiry:
                 until_ms = self._clock.wall_ms() - ttl_ms
                 expired = (x.end_ordinal for x in entries if self._expiry.start_ms(x) <= until_ms)
                 self._host.dropping(max(expired, default=0))
-            in_flight = self._in_flight.masks()
             for entry in entries:
-                if not self._expire_entry(entry, in_flight.get(entry.first_ordinal, 0)):
+                if not self._expire_entry(entry, self._in_flight.mask_of(entry)):
                     self._seen_floor = self._host.cursor.floor
                     return
             after = entries[-1].position

@@ -535,6 +535,24 @@ async def test_a_backlog_that_is_cleared_holds_dispatch_back_no_more(
         assert await subscriber.receive(1) == [b"new"]
 
 
+async def test_a_scan_does_not_list_all_messages_in_flight_for_each_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with world() as made:
+        node = await made.broker()
+        subscriber = await Subscriber.open(node, shared=True, permits=40)
+        publisher = await Publisher.open(node)
+        for _ in range(41):
+            await publish_with(publisher, 60_000)
+        await subscriber.receive(40)
+        node.clock.wall_offset_ms = 61_000
+        monkeypatch.delattr("broker.topic.dispatch.in_flight.InFlightEntries.masks")
+
+        await maintained(node)
+
+        assert (await subscription_of(node)).backlog_messages == 40
+
+
 # --- by hand
 
 
