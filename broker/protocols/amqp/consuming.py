@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from broker.access.rules import CONSUME
 from broker.api.refusal import Refusal
@@ -94,7 +95,8 @@ class Consumer:
         self._channel.fail(error)
 
 
-class _Delivery(NamedTuple):
+@dataclass(slots=True)
+class _Delivery:
     held: Held
     consumer: Consumer | None
     sent_s: float
@@ -384,7 +386,8 @@ class Consuming:
 
     def _settle(self, outcomes: Iterable[tuple[int, _Delivery, Kind]]) -> None:
         freed: dict[Consumer, None] = {}
-        for _, (held, consumer, _sent_s), kind in outcomes:
+        for _, delivery, kind in outcomes:
+            held, consumer = delivery.held, delivery.consumer
             held.settle(kind)
             if (left := self._sources.pop(source := consumer or held.receiver)) > 1:
                 self._sources[source] = left - 1

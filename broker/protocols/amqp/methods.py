@@ -245,10 +245,11 @@ def peek_publishes(data: bytearray, max_frame_bytes: int, max_messages: int) -> 
 def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list[bytes]:
     """Return the parts of a message's header frame and body frames."""
     body, step = message.body, max_frame_bytes - FRAME_OVERHEAD_BYTES
-    header = _CONTENT.pack(_BASIC, 0, len(body)) + message.properties.encoded
-    parts = [frame(HEADER, channel, header)]
-    if 0 < len(body) <= step:
-        return [parts[0] + FRAME_HEADER.pack(BODY, channel, len(body)), body, FRAME_END]
+    encoded, size = message.properties.encoded, len(body)
+    header = _CONTENT_START.pack(HEADER, channel, _CONTENT.size + len(encoded), _BASIC, 0, size)
+    parts = [header + encoded + FRAME_END]
+    if 0 < size <= step:
+        return [parts[0] + FRAME_HEADER.pack(BODY, channel, size), body, FRAME_END]
     for start in range(0, len(body), step):
         part = body[start : start + step]
         parts += FRAME_HEADER.pack(BODY, channel, len(part)), part, FRAME_END

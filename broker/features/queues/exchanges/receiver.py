@@ -33,6 +33,8 @@ Kind: TypeAlias = "pb.Outcome.Kind.ValueType"
 _Entry = tuple[int, int, int]
 """A ledger id, an entry id, and the subscription's epoch."""
 
+_REQUEUE: Final = pb.Outcome.REQUEUE  # looking it up is slow
+
 _log = logging.getLogger(__name__)
 
 
@@ -166,7 +168,7 @@ class Receiver:
     def settle(self, held: Held, kind: Kind) -> None:
         """Queue a message's outcome for the next `flush`, unless it has one already."""
         if self._held.pop((held.entry, held.index), None) is not None:
-            count = held.delivery_count + 1 if kind == pb.Outcome.REQUEUE else 0
+            count = held.delivery_count + 1 if kind == _REQUEUE else 0
             key = kind, held.consumer, held.entry, count
             self._outcomes[key] = self._outcomes.get(key, 0) | 1 << held.index
             self._flush_soon()
@@ -260,13 +262,12 @@ class Receiver:
             if consumer is not None:
                 consumer.received += len(messages)
                 consumer.received_bytes += len(delivery.entry)
+            is_redelivered, delivery_count = delivery.redelivered, delivery.delivery_count
             for index, message in messages:
                 if (known := self._held.get((entry, index))) is not None:
                     known.consumer = number
                     continue
-                held = Held(
-                    self, number, entry, index, delivery.redelivered, delivery.delivery_count
-                )
+                held = Held(self, number, entry, index, is_redelivered, delivery_count)
                 self._held[entry, index] = held
                 if number == GETTER and self._got is not None:
                     self._got.append((message, held))
