@@ -477,25 +477,26 @@ class ExchangeRequests:
         queues = self._queues_of(topology, message)
         return self._counted(queues) if self.router.has_room(namespace, queues) else None
 
-    def common_route(
+    def route_all_now(
         self, namespace: str, messages: list[Message], size_bytes: int
-    ) -> list[Queue] | None:
-        """Return the queues of messages with one exchange and key, if all have the same ones.
+    ) -> list[list[Queue]] | None:
+        """Return the queues of each message.
 
-        Return None if one of them might have to wait, or `route` would raise an error.
+        Return None if one of them has no queue, might have to wait, or would make `route` fail.
         """
         topology = self.router.follower(namespace).current
         if topology is None or not self.router.has_room_anywhere(size_bytes):
             return None
-        different = {one.properties.encoded: one for one in messages}.values()
+        keys = [(one.exchange, one.routing_key, one.properties.encoded) for one in messages]
+        different = dict(zip(keys, messages, strict=True))
         try:
-            queues, *others = [self._queues_of(topology, one) for one in different]
+            routes = {key: self._queues_of(topology, one) for key, one in different.items()}
         except MagnetarError:
             return None
-        if any(one != queues for one in others):
+        if not all(routes.values()):
             return None
-        self.router.counters.routed += len(messages) if queues else 0
-        return queues
+        self.router.counters.routed += len(messages)
+        return [routes[key] for key in keys]
 
     async def route(self, namespace: str, message: Message) -> list[Queue]:
         """Return the queues of a message, once they have room for it.

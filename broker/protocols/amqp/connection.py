@@ -256,9 +256,9 @@ class AmqpConnection(asyncio.Protocol):
                 frames, single_frames = frames + 1, max(single_frames - 1, 0)
             elif await self._publish_together(found):
                 del received[: found.size_bytes]
-                frames += FRAMES_PER_MESSAGE * len(found.contents)
+                frames += FRAMES_PER_MESSAGE * len(found.messages)
             else:
-                single_frames = FRAMES_PER_MESSAGE * len(found.contents)
+                single_frames = FRAMES_PER_MESSAGE * len(found.messages)
             while client.is_write_paused and self._has_unread_responses():
                 await client.changed.wait()
             if frames >= FRAMES_PER_TURN:
@@ -269,12 +269,9 @@ class AmqpConnection(asyncio.Protocol):
         """Return False if the frames must be handled one by one."""
         if (channel := self._channels.get(found.channel)) is None or channel.is_closing:
             return False
-        self._method = None
-        self._method, (_, exchange, key, _, immediate) = decode_method(found.method)
+        self._method = Method.BASIC_PUBLISH
         try:
-            return not immediate and await channel.publishing.publish_together(
-                exchange, key, found.contents
-            )
+            return await channel.publishing.publish_together(found)
         except MagnetarError as error:
             channel.fail(error, self._method)
             return True

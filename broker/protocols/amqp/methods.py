@@ -25,6 +25,8 @@ HEARTBEAT_FRAME: Final = FRAME_HEADER.pack(HEARTBEAT, 0, 0) + FRAME_END
 _CONTENT: Final = struct.Struct(">HHQ")
 _TAG_AND_FLAGS: Final = struct.Struct(">QB")
 _BASIC: Final = 60
+_EXCHANGE_AT: Final = FRAME_HEADER.size + 6
+"""Where the frame of `basic.publish` has its exchange, which the routing key follows."""
 _CONTENT_START: Final = struct.Struct(">BHIHHQ")
 """A frame header, followed by the fixed fields of a content header."""
 _SIZES: Final = {"o": 1, "h": 2, "l": 4, "q": 8}
@@ -198,12 +200,11 @@ def decode_content_header(payload: bytes) -> tuple[int, bytes]:
 
 
 class Publishes(NamedTuple):
-    """Consecutive messages that have the same `basic.publish` frame."""
+    """Consecutive messages of one channel for one exchange, or for one key of the default one."""
 
     channel: int
-    method: bytes
-    contents: list[tuple[bytes, bytes]]
-    """The encoded properties and the body of each message."""
+    messages: list[tuple[bytes, bytes, bytes]]
+    """The payload of `basic.publish`, the encoded properties and the body of each message."""
     size_bytes: int
     """The size of all their frames."""
 
@@ -212,34 +213,34 @@ def peek_publishes(data: bytearray, max_frame_bytes: int, max_messages: int) -> 
     """Return the complete, well-framed messages with one body frame each at the start of `data`."""
     if not data.startswith(_PUBLISH.prefix, FRAME_HEADER.size):
         return None
-    kind, channel, size = FRAME_HEADER.unpack_from(data)
-    first = data[: size + FRAME_OVERHEAD_BYTES]
-    if kind != METHOD or size > max_frame_bytes or first[FRAME_HEADER.size + size :] != FRAME_END:
-        return None
-    contents: list[tuple[bytes, bytes]] = []
-    at, last = 0, FRAME_END[0]
+    messages: list[tuple[bytes, bytes, bytes]] = []
+    at, channel = 0, FRAME_HEADER.unpack_from(data)[1]
     with memoryview(data) as view, suppress(struct.error, IndexError):  # the rest has not arrived
-        while len(contents) < max_messages and data.startswith(first, at):
-            header_at = at + len(first)
-            kind, number, size, class_id, _, body_bytes = _CONTENT_START.unpack_from(
-                data, header_at
-            )
-            body_at = header_at + size + FRAME_OVERHEAD_BYTES
+        exchange_bytes = data[_EXCHANGE_AT]
+        target_end = _EXCHANGE_AT + 1 + (exchange_bytes or 1 + data[_EXCHANGE_AT + 1])
+        target = data[FRAME_HEADER.size : target_end]
+        while len(messages) < max_messages and data.startswith(target, at + FRAME_HEADER.size):
+            kind, number, method_bytes = FRAME_HEADER.unpack_from(data, at)
+            header_at = at + method_bytes + FRAME_OVERHEAD_BYTES
+            header = _CONTENT_START.unpack_from(data, header_at)
+            header_bytes, body_bytes = header[2], header[5]
+            body_at = header_at + header_bytes + FRAME_OVERHEAD_BYTES
             end = body_at + FRAME_HEADER.size + body_bytes
             if not (
-                (kind, number, class_id) == (HEADER, channel, _BASIC)
-                and _CONTENT.size <= size <= max_frame_bytes
+                (kind, header[0], header[3]) == (METHOD, HEADER, _BASIC)
+                and number == header[1] == channel
+                and len(target) < method_bytes <= max_frame_bytes
+                and _CONTENT.size <= header_bytes <= max_frame_bytes
                 and 0 < body_bytes <= max_frame_bytes
                 and FRAME_HEADER.unpack_from(data, body_at) == (BODY, channel, body_bytes)
-                and data[body_at - 1] == data[end] == last
+                and data[header_at - 1] == data[body_at - 1] == data[end] == FRAME_END[0]
             ):
                 break
+            method = view[at + FRAME_HEADER.size : header_at - 1].tobytes()
             properties = view[header_at + _CONTENT_START.size : body_at - 1].tobytes()
-            contents.append((properties, view[end - body_bytes : end].tobytes()))
+            messages.append((method, properties, view[end - body_bytes : end].tobytes()))
             at = end + 1
-    if not contents:
-        return None
-    return Publishes(channel, bytes(first[FRAME_HEADER.size : -1]), contents, at)
+    return Publishes(channel, messages, at) if messages else None
 
 
 def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list[bytes]:

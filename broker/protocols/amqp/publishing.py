@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import groupby
 from typing import Final
 
 from broker.access.rules import PRODUCE
@@ -17,7 +18,14 @@ from broker.features.queues.routing.message import Message, Properties, Property
 from broker.features.queues.routing.values import REPLY_TO, Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.errors import Code
-from broker.protocols.amqp.methods import BODY, HEADER, Method, decode_content_header
+from broker.protocols.amqp.methods import (
+    BODY,
+    HEADER,
+    Method,
+    Publishes,
+    decode_content_header,
+    decode_method,
+)
 from broker.service.administration.exchanges import routing_resource
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
@@ -127,45 +135,61 @@ class Publishing:
                 self._buffer(message.size_bytes - len(body))
                 self.transaction.append((message, incoming.is_mandatory))
 
-    async def publish_together(
-        self, exchange: str, key: str, contents: list[tuple[bytes, bytes]]
-    ) -> bool:
-        """Publish complete messages, given as their encoded properties and their bodies.
+    async def publish_together(self, found: Publishes) -> bool:
+        """Publish complete messages if all are valid, have queues and need not wait.
 
-        Publish none and return False, unless all are valid, have the same queues and need not wait.
+        Otherwise publish none, and return False.
         """
         client, requests = self._client, self._client.requests
         if self.incoming is not None or self.transaction is not None:
             return False
-        try:
-            parsed = {one: self._checked(parse_properties(one)) for one in dict(contents)}
-        except MagnetarError:
+        if not (messages := self._decoded(found)):
             return False
-        messages = [Message(exchange, key, parsed[encoded], body) for encoded, body in contents]
         sizes = [one.size_bytes for one in messages]
-        body_sizes = [len(body) for _, body in contents]
-        if (
-            max(body_sizes) > client.max_message_bytes
-            or client.buffered_bytes + client.pending_bytes + sum(sizes)
-            > client.limits.pending_bytes
-            or any(one.headers.keys() & _MORE_KEYS for one in parsed.values())
-        ):
+        body_sizes = [len(one.body) for one in messages]
+        room_bytes = client.limits.pending_bytes - client.pending_bytes - client.buffered_bytes
+        if max(body_sizes) > client.max_message_bytes or sum(sizes) > room_bytes:
             return False
         if client.broker.access.on:
             await self._authorize(messages[0])
-        if not (queues := requests.common_route(client.namespace, messages, sum(sizes))):
+        if (routes := requests.route_all_now(client.namespace, messages, sum(sizes))) is None:
             return False
-        self._count(messages[0], len(messages), sum(body_sizes))
-        await requests.check_routed(client.principal, client.namespace, queues)
-        first = self._published + 1
+        end = 0
+        for queues, same in groupby(routes):
+            start, end = end, end + len([*same])
+            self._count(messages[start], end - start, sum(body_sizes[start:end]))
+            await requests.check_routed(client.principal, client.namespace, queues)
+            self._store_all(queues, messages[start:end], sizes[start:end])
+        return True
+
+    def _decoded(self, found: Publishes) -> list[Message] | None:
+        """Return None if a message is invalid, or has further keys, which need authorization."""
+        methods, encodings, _ = zip(*found.messages, strict=True)
+        try:
+            fields = {one: decode_method(one)[1] for one in dict.fromkeys(methods)}
+            parsed = {one: self._checked(parse_properties(one)) for one in dict.fromkeys(encodings)}
+        except MagnetarError:
+            return None
+        if any(immediate for *_, immediate in fields.values()):
+            return None
+        if any(one.headers.keys() & _MORE_KEYS for one in parsed.values()):
+            return None
+        return [
+            Message(fields[method][1], fields[method][2], parsed[encoded], body)
+            for method, encoded, body in found.messages
+        ]
+
+    def _store_all(self, queues: list[Queue], messages: list[Message], sizes: list[int]) -> None:
+        client, first = self._client, self._published + 1
         self._published += len(messages)
         client.pending_bytes += sum(sizes)
 
         def stored(start: int, end: int, error: MagnetarError | None) -> None:
             self._stored(first + start, end - start, sum(sizes[start:end]), error)
 
-        requests.store_all(client.namespace, queues, messages, sizes, stored, client.publisher)
-        return True
+        client.requests.store_all(
+            client.namespace, queues, messages, sizes, stored, client.publisher
+        )
 
     async def _check_size(self, size_bytes: int) -> None:
         """Read the limit again, because the policy may have changed. Raises MessageTooLarge."""

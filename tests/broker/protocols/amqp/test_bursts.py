@@ -24,7 +24,7 @@ def frames(key: str, body: bytes, properties=PLAIN, exchange: str = "") -> bytes
 
 def peeked(data: bytes, max_frame_bytes: int = 4_096, max_messages: int = 9) -> list[bytes]:
     found = peek_publishes(bytearray(data), max_frame_bytes, max_messages)
-    return [body for _, body in found.contents] if found else []
+    return [body for *_, body in found.messages] if found else []
 
 
 def test_only_complete_messages_within_the_limits_are_taken():
@@ -34,6 +34,8 @@ def test_only_complete_messages_within_the_limits_are_taken():
         assert peeked((3 * one)[:size]) == [b"body"] * (size // len(one))
     assert peeked(3 * one, max_messages=2) == [b"body"] * 2
     assert peeked(one + frames("other", b"body") + one) == [b"body"]
+    routed = [frames(key, key.encode(), exchange=to) for to, key in ("ea", "eb", "fc")]
+    assert peeked(b"".join(routed)) == [b"a", b"b"]
     assert peeked(one + frames("q", bytes(101)), max_frame_bytes=100) == [b"body"]
     assert peeked(one + frames("q", b"x", properties_of({"a": "b" * 99})), 100) == [b"body"]
 
@@ -74,6 +76,13 @@ async def test_each_message_of_a_burst_has_its_own_outcome(made):
         routed = [frames("", x.encode(), properties_of({"to": x}), "amq.match") for x in "abca"]
         assert not await burst(*routed)
         assert (await raw.drained("a"), await raw.drained("b")) == ([b"a", b"a"], [b"b"])
+
+        for name in "ab":
+            await raw.bind(name, "amq.direct", name)
+        await raw.bind("short", "amq.direct", "s")
+        keyed = [frames(key, b"%d" % at, exchange="amq.direct") for at, key in enumerate("aasbsa")]
+        assert await burst(*keyed) == [3, 5]
+        assert (await raw.drained("a"), await raw.drained("b")) == ([b"0", b"1", b"5"], [b"3"])
 
         hidden = properties_of({"BCC": ["a"]})
         assert not await burst(frames("a", b"1"), frames("a", b"2", hidden))
