@@ -24,7 +24,7 @@ from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, an
 from broker.service.administration.exchanges import json_value
 from broker.service.administration.limits import PEEK_BYTES, PEEK_MESSAGES_MAX
 from magnetar.abridge import quoted
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, MagnetarError
 
 OUTCOMES: Final = {
     "ack_requeue_true": Outcome.REQUEUE,
@@ -103,7 +103,7 @@ def _described(message: Message, max_bytes: int, *, is_base64: bool) -> Json:
 async def take(
     call: Call, queue: str, count: int, outcome: Kind
 ) -> list[tuple[Message, bool, int]]:
-    """Get up to `count` messages, give them this outcome, and wait until that is durable.
+    """Get up to `count` messages, give them this outcome, and wait for it to be durable.
 
     Return each with whether it is redelivered, and with the number of those that remained.
     """
@@ -128,7 +128,9 @@ async def take(
         finally:
             for one in held:
                 one.settle(outcome)
-        await receiver.settled()
+    with suppress(MagnetarError):  # the outcome may still take effect, so the caller needs them
+        async with requests.in_time():
+            await receiver.settled()
     return found
 
 

@@ -206,3 +206,16 @@ def test_unsupported_and_invalid_requests_are_refused(api, method, path, body):
     found = api(method, path, body)
 
     assert (found.status, found.body["error"]) == (400, "bad_request")
+
+
+@ours
+def test_get_returns_the_messages_whose_acknowledgement_has_timed_out(api, monkeypatch):
+    async def time_out(_receiver):
+        raise TimeoutError
+
+    api.create("queues/@/q", DURABLE)
+    api("POST", "exchanges/@/amq.default/publish", message("q", "hi"))
+    monkeypatch.setattr("broker.features.queues.exchanges.receiver.Receiver.settled", time_out)
+
+    wanted = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
+    assert [one["payload"] for one in api("POST", "queues/@/q/get", wanted).body] == ["hi"]
