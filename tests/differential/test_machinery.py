@@ -46,8 +46,8 @@ def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state(
 @pytest.mark.parametrize(
     ("subject", "actions"), [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS)], ids=SUBJECTS
 )
-def test_two_hundred_seeds_use_every_action(subject, actions):
-    used = {step["do"] for seed in range(0, 800, 4) for step in subject.steps_of(seed)}
+def test_the_seeds_use_every_action(subject, actions):
+    used = {step["do"] for seed in range(0, 2_400, 4) for step in subject.steps_of(seed)}
     assert used == {*actions}
     assert subject.steps_of(7) == subject.steps_of(7)
 

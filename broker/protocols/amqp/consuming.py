@@ -52,13 +52,6 @@ class Consumer:
         self.no_ack = no_ack
         self.number = self.unacknowledged = 0
         self.closed = False
-        self.own_timeout_ms: int | None = None
-
-    @property
-    def timeout_ms(self) -> int | None:
-        """How long the consumer may hold a message."""
-        own_ms = self.own_timeout_ms
-        return self.receiver.rules.consumer_timeout if own_ms is None else own_ms
 
     def _room(self) -> int:
         channel, room = self._channel, MAX_CREDIT
@@ -101,14 +94,6 @@ class _Delivery:
     consumer: Consumer | None
     sent_s: float
 
-    @property
-    def source(self) -> Consumer | Receiver:
-        return self.consumer or self.held.receiver
-
-
-def _timeout_ms(source: Consumer | Receiver) -> int | None:
-    return source.timeout_ms if isinstance(source, Consumer) else source.rules.consumer_timeout
-
 
 class Consuming:
     """Handles a channel's methods for consuming and acknowledging."""
@@ -128,7 +113,7 @@ class Consuming:
         self._publishing = publishing
         self.consumers: dict[str, Consumer] = {}
         self._deliveries: dict[int, _Delivery] = {}
-        self._sources: dict[Consumer | Receiver, int] = {}
+        self._sources: dict[Receiver, int] = {}
         """The number of unsettled deliveries per consumer, or per queue for `get`."""
         self._last_tag = self._prefetch = 0
         self.shared_prefetch = self.unacknowledged = 0
@@ -197,14 +182,12 @@ class Consuming:
                 f"limit of consumers reached ({client.limits.max_consumers:,} per channel; setting"
                 " amqp.max_consumers)"
             )
-        priority = (table := decode_table(arguments)).get("x-priority", 0)
+        priority = decode_table(arguments).get("x-priority", 0)
         if type(priority) is not int or abs(priority) > MAX_CONSUMER_PRIORITY:
             raise InvalidArgument(f"invalid argument x-priority: {quoted(priority)}")
         if queue == REPLY_TO:
             queue = await self._declare_reply_queue(tag, no_ack)
         consumer = Consumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
-        if type(timeout_ms := table.get("x-consumer-timeout")) is int and timeout_ms > 0:
-            consumer.own_timeout_ms = timeout_ms
         attach = Attach(
             name=tag,
             exclusive=exclusive,
@@ -315,8 +298,7 @@ class Consuming:
             held.settle(Outcome.ACKNOWLEDGE)
             return self._last_tag
         self._deliveries[self._last_tag] = _Delivery(held, consumer, self._clock.monotonic_s())
-        source = consumer or held.receiver
-        self._sources[source] = self._sources.get(source, 0) + 1
+        self._sources[held.receiver] = self._sources.get(held.receiver, 0) + 1
         self._watch_timeouts()
         if consumer is not None:
             consumer.unacknowledged += 1
@@ -330,7 +312,7 @@ class Consuming:
     async def _check_timeouts(self) -> None:
         """Fail the channel once it has held a message for too long. Its messages then return."""
         while self._deliveries:
-            timeouts_ms = map(_timeout_ms, [*self._sources, *self.consumers.values()])
+            timeouts_ms = (one.rules.consumer_timeout for one in self._sources)
             shortest_ms = min(filter(None, timeouts_ms), default=0)
             if shortest_ms and (error := self._timed_out(shortest_ms)):
                 self._timeouts = None
@@ -346,7 +328,7 @@ class Consuming:
         for one in self._deliveries.values():
             if (age_ms := 1000 * (now_s - one.sent_s)) < shortest_ms:
                 break
-            if (timeout_ms := _timeout_ms(one.source)) and age_ms >= timeout_ms:
+            if (timeout_ms := one.held.receiver.rules.consumer_timeout) and age_ms >= timeout_ms:
                 return InvalidArgument(
                     f"delivery acknowledgement on channel {self.number} timed out after"
                     f" {timeout_ms:,} ms; acknowledge sooner, or raise the consumer timeout"
@@ -389,7 +371,7 @@ class Consuming:
         for _, delivery, kind in outcomes:
             held, consumer = delivery.held, delivery.consumer
             held.settle(kind)
-            if (left := self._sources.pop(source := consumer or held.receiver)) > 1:
+            if (left := self._sources.pop(source := held.receiver)) > 1:
                 self._sources[source] = left - 1
             if held.receiver not in self._receivers:
                 self._receivers = {one: None for one in self._receivers if one.is_settling}

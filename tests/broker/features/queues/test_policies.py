@@ -85,7 +85,7 @@ def test_no_policy_applies_to_internal_queues(name):
         policy({"expires": 0}),
         policy({"dead-letter-exchange": "x"}, is_operator=True),
         policy({"expires": 1}, ""),
-        policy({"expires": 1}, pattern="^(?!amq)"),
+        policy({"expires": 1}, pattern="a(?!b)"),
         policy({"expires": 1}, apply_to="topics"),
         policy({"expires": 1}, priority=1 << 31),
     ],

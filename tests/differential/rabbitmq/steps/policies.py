@@ -18,7 +18,9 @@ def _policy(chance):
         rules, kind = {name: rules[name] for name in OF_OPERATORS if name in rules}, "queues"
     chosen = {
         "name": chance.choice(NAMES),
-        "pattern": chance.usually(f"^{queue}$", queue[1], "(", *["^q"] * (not chance.rejects)),
+        "pattern": chance.usually(
+            f"^{queue}$", queue[1], "(", *["^q"] * (chance.has_loops and not chance.rejects)
+        ),
         "definition": chance.usually(rules, *ODD_RULES),
         "kind": chance.usually(kind, "classic_queues", "quorum_queues"),
     }

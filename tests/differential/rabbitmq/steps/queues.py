@@ -32,18 +32,21 @@ ODD_ARGUMENTS = {
 def some_rules(chance, queue, share=0.3):
     """Return rules by their names in a policy. Dead letters go to the next queue, or loop."""
     rules = {}
-    if chance.rarely(2 * share):
-        targets = QUEUES[chance.rejects :]
-        following = targets[(QUEUES.index(queue) + 1 - chance.rejects) % len(targets)]
-        exchange = "" if chance.rejects else chance.usually("", "e1", "missing")
+    later = QUEUES[QUEUES.index(queue) + 1 :]
+    if (targets := QUEUES[chance.rejects :] if chance.has_loops else later) and chance.rarely(
+        2 * share
+    ):
+        following = (later or targets)[0]
+        may_go_anywhere = chance.has_loops and not chance.rejects
+        exchange = chance.usually("", "missing", *["e1"] * may_go_anywhere)
         rules["dead-letter-exchange"] = exchange
         if not exchange or chance.rarely(0.5):
             rules["dead-letter-routing-key"] = chance.usually(following, *targets)
     rejects = chance.rejects and queue == QUEUES[0]
     if chance.rarely(share * (1 + rejects)):
-        rules["max-length"] = chance.choice((0, 1, 2, 3, 5))
+        rules["max-length"] = chance.choice((0, 1, 2, 3, 5)[rejects:])
     elif chance.rarely(share / 2):
-        rules["max-length-bytes"] = chance.choice((3, 8, 10, 20))
+        rules["max-length-bytes"] = chance.choice((3, 8, 10, 20)[rejects:])
     if rejects and chance.rarely(0.8):
         rules["overflow"] = chance.choice(("reject-publish", "reject-publish-dlx"))
     elif chance.rarely():
@@ -52,7 +55,7 @@ def some_rules(chance, queue, share=0.3):
         rules["message-ttl"] = chance.time_ms()
     if chance.rarely(share / 3):
         rules["expires"] = LONG_MS
-    if chance.queue_type == "quorum" and chance.rarely(2 * share):
+    if chance.queue_type == "quorum" and not chance.has_loops and chance.rarely(2 * share):
         rules["delivery-limit"] = chance.choice((0, 1, 2, 3))
     return rules
 

@@ -20,6 +20,8 @@ class Chance(actions.Chance):
         self.rejects = self.rarely(0.35)
         """Whether the first queue may refuse messages. It then gets no dead letters, since they
         would wait here and be dropped in RabbitMQ."""
+        self.has_loops = self.rarely(0.6 if self.queue_type == "classic" else 0.3)
+        """Whether dead letters can return to their queue. No queue then has a delivery limit."""
         self._messages = 0
 
     def queue(self) -> str:

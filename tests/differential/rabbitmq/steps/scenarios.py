@@ -44,20 +44,13 @@ async def retry_through_delay_queues(session, delays):
     return rounds
 
 
-@action(lambda x: {"source": x.choice(("argument", "policy", "consumer")), "gets": x.rarely(0.3)})
-async def hang(session, source, gets):
+@action(lambda chance: {"by_policy": chance.rarely(0.5), "gets": chance.rarely(0.3)})
+async def hang(session, by_policy, gets):
     """Hold a message for longer than the consumer timeout."""
-    rules = {"consumer-timeout": SHORT_MS}
-    await _declare_with(session, "hung", {} if source == "consumer" else rules, source == "policy")
+    await _declare_with(session, "hung", {"consumer-timeout": SHORT_MS}, by_policy)
     await publish(session, "hung", ["job"])
-    await (await session.peer("publisher")).drain()
-    own = {"x-consumer-timeout": SHORT_MS} if source == "consumer" else {}
-    await session.server.let_pass(0.3)
-    await (
-        get(session, "hanger", "hung")
-        if gets
-        else consume(session, "hanger", "hung", arguments=own)
-    )
+    await session.server.let_pass(0.5)
+    await (get if gets else consume)(session, "hanger", "hung")
     await session.server.let_pass(2)
 
 
