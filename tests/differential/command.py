@@ -74,8 +74,8 @@ class Comparison:
         _, found = await self.compare(steps)
         found = comparable(found, self.accepted)
         new = unlisted(found, self.accepted)
-        self.counts.update(seeds=1, steps=len(steps), failed=bool(new))
-        self.counts.update(waited=any(map(self.subject.waits, steps)))
+        self.counts.update(seeds=1, steps=len(steps), failed=int(bool(new)))
+        self.counts.update(waited=int(any(map(self.subject.waits, steps))))
         self.accepted_counts.update(x.title for x in self.accepted if any(map(x.covers, found)))
         return new[0] if new else None
 

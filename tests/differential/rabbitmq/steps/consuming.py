@@ -20,6 +20,7 @@ def some_consumer(chance):
         chosen["arguments"] = {"x-priority": chance.usually(chance.choice((-1, 5)), "high")}
     if chance.rarely(0.15):
         chosen["no_ack"] = True
+        chosen["prefetch"] *= chance.queue_type == "classic"  # or the result depends on timing
     if chance.rarely(0.08 if chance.queue_type == "classic" else 0.02):
         chosen["exclusive"] = True
     return chosen
