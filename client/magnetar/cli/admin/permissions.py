@@ -151,7 +151,7 @@ def set_patterns(
     namespace: NamespaceOption = "public/default",
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Replace a role's patterns for queues and exchanges, as RabbitMQ's set_permissions does.
+    """Replace a role's patterns for queues and exchanges. RabbitMQ calls them permissions.
 
     Each is a regular expression. An empty one matches nothing.
 
@@ -170,7 +170,7 @@ def list_patterns(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the patterns for the queues and exchanges of a namespace."""
+    """List a namespace's patterns for queues and exchanges."""
     with administration(url) as admin:
         rows = plain(admin.permissions.list_patterns(namespace))
     if output.structured:

@@ -80,7 +80,7 @@ def import_file(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Import RabbitMQ's virtual hosts, users, permissions, policies, exchanges and queues.
+    """Import RabbitMQ's definitions. They have its users, policies and topology.
 
     Everything is checked before the first change. The report lists what was left out.
     """

@@ -215,10 +215,13 @@ async def test_the_throttled_topics_of_a_tenant_hold_up_no_other_tenant():
         await two.admin.namespaces.create("bank/b")
         await two.admin.policies.set({"publish_rate_bytes": 1}, namespace="public/default")
         names = [f"t{number}" for number in range(10)]
-        await asyncio.gather(
-            *(two.far.publish(bytes(9_000), topic=one) for one in names), return_exceptions=True
-        )
-        assert 0 < two.far.node.gateway.producers.pending.taken_bytes <= 70_000
+        pending = two.far.node.gateway.producers.pending
+        for _ in range(30):  # on a busy machine, all may time out while their topics are loaded
+            sent = (two.far.publish(bytes(9_000), topic=one) for one in names)
+            await asyncio.gather(*sent, return_exceptions=True)
+            if pending.taken_bytes:
+                break
+        assert 0 < pending.taken_bytes <= 70_000
 
         await two.far.publish(bytes(9_000), topic="bank/b/payments")
         await two.admin.policies.set({"publish_rate_bytes": None}, namespace="public/default")
