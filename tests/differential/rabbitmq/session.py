@@ -38,6 +38,8 @@ class Session:
         """The queues that may exist, each with a client that may count it."""
         self.pause_s = 0.0
         """The time that each step gives to timers."""
+        self.matching_polls = 1
+        """A step has ended when this many further polls agree with its hint."""
         self._http = http
         self._peers: dict[str, Peer] = {}
         self._all_peers: list[tuple[str, Peer]] = []
@@ -77,9 +79,8 @@ class Session:
                 if quiet_polls >= QUIET_POLLS and not self._waits_for_confirms():
                     break
             elif seen == hint:
-                if quiet_polls:
+                if quiet_polls >= self.matching_polls:
                     break
-                continue
             elif quiet_polls >= QUIET_POLLS and time.monotonic() > changed_s + self._patience_s:
                 self._patience_s *= 0.7  # after a difference, most steps may differ
                 break

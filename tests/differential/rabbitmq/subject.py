@@ -15,7 +15,7 @@ from demo.ports import LOOPBACK
 from magnetar.runtime.network import Address
 from tests.differential.rabbitmq.mutants import MUTANTS
 from tests.differential.rabbitmq.peer import Closed
-from tests.differential.rabbitmq.session import Session
+from tests.differential.rabbitmq.session import QUIET_POLLS, Session
 from tests.differential.rabbitmq.steps import (  # noqa: F401 (they register their actions)
     consuming,
     exchanges,
@@ -81,6 +81,8 @@ async def run(server: Server, steps: Sequence[Step]) -> list[Observation]:
     login = {"Authorization": aiohttp.encode_basic_auth(server.user, server.password)}
     async with aiohttp.ClientSession(headers=login) as http:
         session = Session(server, http)
+        if all(one in str(steps) for one in ("dead-letter", "max-length")):
+            session.matching_polls = QUIET_POLLS  # a full queue's depth hides an arrival
         assert await session.request("PUT", f"vhosts/{session.host}", {}) == 201
         try:
             return [
