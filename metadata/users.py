@@ -61,7 +61,7 @@ class UserRecord:
     access_keys: tuple[AccessKeyRecord, ...] = ()
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     tags: tuple[str, ...] | None = None
-    """Those that RabbitMQ's management API has set, or None. Access control ignores them."""
+    """Those from RabbitMQ's management API or an import, or None. Access control ignores them."""
 
     def access_key(self, name: str) -> AccessKeyRecord | None:
         return next((one for one in self.access_keys if one.name == name), None)

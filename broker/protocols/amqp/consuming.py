@@ -114,7 +114,7 @@ class Consuming:
         self.consumers: dict[str, Consumer] = {}
         self._deliveries: dict[int, _Delivery] = {}
         self._sources: dict[Receiver, int] = {}
-        """The number of unsettled deliveries per consumer, or per queue for `get`."""
+        """The number of unsettled deliveries per queue."""
         self._last_tag = self._prefetch = 0
         self.shared_prefetch = self.unacknowledged = 0
         self._cancellations: list[str] | None = None
@@ -371,8 +371,8 @@ class Consuming:
         for _, delivery, kind in outcomes:
             held, consumer = delivery.held, delivery.consumer
             held.settle(kind)
-            if (left := self._sources.pop(source := held.receiver)) > 1:
-                self._sources[source] = left - 1
+            if (left := self._sources.pop(held.receiver)) > 1:
+                self._sources[held.receiver] = left - 1
             if held.receiver not in self._receivers:
                 self._receivers = {one: None for one in self._receivers if one.is_settling}
                 self._receivers[held.receiver] = None
