@@ -360,7 +360,7 @@ class Subscription:
     @property
     def is_queue(self) -> bool:
         """Whether a queue's rules apply to the subscription."""
-        return self.overrides is not None
+        return self.current_overrides is not None
 
     @property
     def dead_letters(self) -> DeadLetters:

@@ -23,6 +23,7 @@ from broker.cluster.links.link import Link
 from broker.features.queues.exchanges.appender import QueueDeleted
 from broker.features.queues.queue_session import GETTER
 from broker.features.queues.routing.message import Message, message_at
+from broker.features.queues.routing.policies import QUORUM
 from broker.features.queues.routing.values import Queue, QueueRules
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError
@@ -56,7 +57,7 @@ class Held:
 
     def with_delivery_count(self, message: Message) -> Message:
         """Return the message with the header `x-delivery-count`, if its queue is a quorum queue."""
-        if self.receiver.rules.queue_type != "quorum":
+        if self.receiver.rules.queue_type != QUORUM:
             return message
         counted = message.properties.with_headers({"x-delivery-count": self.delivery_count})
         return message._replace(properties=counted)

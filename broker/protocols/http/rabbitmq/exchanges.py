@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from broker.access.pattern_rules import DEFAULT_EXCHANGE
 from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.features.queues.routing.table import decode_table, encode_table
@@ -19,7 +20,7 @@ EXCHANGE: Final = "exchanges/{vhost}/{exchange}"
 
 def exchange_name(given: str) -> str:
     """Return the name of an exchange in a path, where the default exchange is `amq.default`."""
-    return "" if given == "amq.default" else given
+    return "" if given == DEFAULT_EXCHANGE else given
 
 
 def on_exchange(path: Path, _principal: Principal) -> Resource:

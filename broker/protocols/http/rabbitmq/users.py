@@ -13,6 +13,7 @@ from broker.service.administration.definitions.values import (
     ADMINISTRATOR,
     MANAGEMENT,
     MONITORING,
+    RABBITMQ_HASH,
     shown_tags,
 )
 from magnetar.admin.acl_values import PatternPermission
@@ -117,7 +118,7 @@ async def _put(call: Call) -> Reply:
     if not password and not hashed:
         await users.set_no_password(tenant, name)
     elif found is None or hashed:
-        groups, hashed = found.groups if found else (), hashed and f"$rabbitmq${hashed}"
+        groups, hashed = found.groups if found else (), hashed and RABBITMQ_HASH + hashed
         await users.create(tenant, name, password, groups, hashed, overwrite=True)
     else:
         await users.set_password(tenant, name, password)
