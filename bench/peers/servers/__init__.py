@@ -5,6 +5,7 @@ Each module has a context manager `running`, which takes a folder and yields its
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 import time
@@ -86,3 +87,13 @@ def wait_until(child: Child, works: Callable[[], object]) -> None:
 def write_properties(path: Path, values: Mapping[str, object]) -> str:
     path.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
     return str(path)
+
+
+def install_from_conda_forge(package: str, folder: Path) -> None:
+    """Install a package into a folder of its own, unless that is done. This needs the network."""
+    if (folder / "complete").exists():
+        return
+    if not shutil.which("micromamba"):
+        raise ProcessFailed(f"micromamba is not installed, and {package} needs it; install it")
+    run_tool(["micromamba", "create", "-y", "-p", str(folder), "-c", "conda-forge", package])
+    (folder / "complete").touch()

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from bench.peers.servers import start_server, wait_for_port
+from bench.peers.servers import install_from_conda_forge, start_server, wait_for_port
+from bench.peers.servers.java import CACHE
 from demo.ports import LOOPBACK
 
+VERSION = "2.0.20"
+INSTALLED = CACHE / f"mosquitto-{VERSION}"
 SETTINGS = ("allow_anonymous true", "max_queued_messages 0", "set_tcp_nodelay true", "user root")
 
 
 @contextmanager
 def running(folder: Path, port: int) -> Iterator[None]:
+    install_from_conda_forge(f"mosquitto={VERSION}", INSTALLED)
     path = folder / "mosquitto.conf"
     path.write_text("\n".join([f"listener {port} {LOOPBACK}", *SETTINGS, ""]))
-    command = [shutil.which("mosquitto") or "/usr/sbin/mosquitto", "-c", str(path)]
+    command = [str(INSTALLED / "sbin" / "mosquitto"), "-c", str(path)]
     with ExitStack() as stack:
         wait_for_port(start_server(stack, folder / "mosquitto.log", command), port)
         yield

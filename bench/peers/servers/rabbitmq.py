@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -13,7 +12,13 @@ from typing import Final, NamedTuple
 
 import pika
 
-from bench.peers.servers import System, run_tool, start_server, wait_for_port
+from bench.peers.servers import (
+    System,
+    install_from_conda_forge,
+    run_tool,
+    start_server,
+    wait_for_port,
+)
 from bench.peers.servers.java import CACHE
 from demo.ports import LOOPBACK, free_port
 from demo.processes import Child, ProcessFailed
@@ -38,13 +43,7 @@ class Node(NamedTuple):
 
 def download_server() -> None:
     """Install RabbitMQ and its Erlang, unless that is done. This needs the network."""
-    if (INSTALLED / "complete").exists():
-        return
-    if not shutil.which("micromamba"):
-        raise ProcessFailed("micromamba is not installed, and RabbitMQ needs it; install it first")
-    package = f"rabbitmq-server={VERSION}"
-    run_tool(["micromamba", "create", "-y", "-p", str(INSTALLED), "-c", "conda-forge", package])
-    (INSTALLED / "complete").touch()
+    install_from_conda_forge(f"rabbitmq-server={VERSION}", INSTALLED)
 
 
 def _start_port_mapper(stack: ExitStack, folder: Path, plugins: str = "") -> dict[str, str]:
