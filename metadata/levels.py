@@ -115,6 +115,8 @@ consistent-hash exchanges.
 """
 NAMESPACE_DESCRIPTIONS: Final = 13
 """The format version from which namespaces store a description and tags."""
+MQTT_FLEETS: Final = 13
+"""The format version that adds what MQTT's connections need to outlive their topic's owner."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -419,6 +419,7 @@ class BrokerParts:
             context.clock,
             context.random,
             counters,
+            self._common_level,
             self.schemas.check_no_schema,
         )
         self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))

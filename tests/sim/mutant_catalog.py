@@ -1660,7 +1660,7 @@ CATALOG: tuple[Mutant, ...] = (
         "T2: the next owner does not know the packet ids of stored messages",
         (
             "broker/features/mqtt/routing.py",
-            "heading.packet_id, True), publisher.is_persistent",
+            "heading.packet_id, True), publisher.is_durable",
             "heading.packet_id, True), False",
         ),
         workload="mqtt",

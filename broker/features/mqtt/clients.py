@@ -328,7 +328,7 @@ class Clients:
         packet_id, reason = event.packet_id, Reason.PACKET_ID_NOT_FOUND
         if packet_id in session.received:
             reason = Reason.SUCCESS
-            self._journal.change(Received(session.id, packet_id, False), session.is_persistent)
+            self._journal.change(Received(session.id, packet_id, False), session.is_durable)
         self._journal.send(
             connection,
             kind=Event.PUBCOMP,

@@ -130,7 +130,7 @@ class Routing:
             self._journal.change(publisher.opened._replace(will=b""))
         elif publisher is not None and heading.packet_id:  # T2
             self._journal.change(
-                Received(publisher.id, heading.packet_id, True), publisher.is_persistent
+                Received(publisher.id, heading.packet_id, True), publisher.is_durable
             )
         is_wanted_now = False
         for session, queued in _matches(store.subscribers, found).items():
@@ -139,7 +139,7 @@ class Routing:
                 continue
             if self._is_full(session):
                 lagging = Lagging(session.id, True, found.ordinal)
-                self._journal.change(lagging, session.is_persistent)
+                self._journal.change(lagging, session.is_durable)
             else:
                 self._delivery.queue(session, queued)
                 is_wanted_now |= is_online
@@ -178,7 +178,7 @@ class Routing:
                 self._delivery.queue(session, queued)
                 self._delivery.cache(found.ordinal, found.stored())
         is_lagging = end < self._store.routed_ordinal
-        self._journal.change(Lagging(session.id, is_lagging, end), session.is_persistent)
+        self._journal.change(Lagging(session.id, is_lagging, end), session.is_durable)
 
     def _keep_unread(self, session_id: int, entries: list[Fetched]) -> None:
         self._unread[session_id] = entries

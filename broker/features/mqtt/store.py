@@ -65,6 +65,11 @@ class MqttSession:
         return self.opened.expiry_s > 0
 
     @property
+    def is_durable(self) -> bool:
+        """Whether the next owner must know its subscriptions and its messages."""
+        return self.is_persistent
+
+    @property
     def share(self) -> str:
         """The filter of the shared subscription that this is, or "" for a client's session."""
         client_id = self.opened.client_id
@@ -82,8 +87,8 @@ class MqttSession:
     def keeps(self, queued: Queued | None) -> bool:
         """Return whether the next owner must know a message, if only to give it to its group."""
         if queued is None:
-            return self.is_persistent
-        return queued.qos > 0 and (self.is_persistent or queued.group > 0)
+            return self.is_durable
+        return queued.qos > 0 and (self.is_durable or queued.group > 0)
 
     def snapshot(self) -> Iterator[MqttChange]:
         yield self.opened
@@ -93,7 +98,7 @@ class MqttSession:
                     (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
                 )
         yield from filter(self.keeps, self.queue)
-        if not self.is_persistent:
+        if not self.is_durable:
             return
         yield from self.subscriptions.values()
         yield from (Received(self.id, one, True) for one in sorted(self.received))

@@ -75,7 +75,7 @@ class Subscribing:
                 Subscribed(group, without_share(name), MAX_QOS, False, True, 0, first)
             )
         options = wanted.qos, wanted.no_local, wanted.keeps_retain, wanted.identifier
-        self._journal.change(Subscribed(session.id, name, *options, first), session.is_persistent)
+        self._journal.change(Subscribed(session.id, name, *options, first), session.is_durable)
         identifiers = wanted.identifier.to_bytes(4) if wanted.identifier else b""
         for one in retained:
             qos = min(wanted.qos, Message.FromString(one.message).qos)
@@ -86,7 +86,7 @@ class Subscribing:
     def _remove(self, session: MqttSession, wanted: Filter) -> int:
         if wanted.filter not in session.subscriptions:
             return Reason.NO_SUBSCRIPTION_EXISTED
-        self._journal.change(Unsubscribed(session.id, wanted.filter), session.is_persistent)
+        self._journal.change(Unsubscribed(session.id, wanted.filter), session.is_durable)
         self.end_if_unused(wanted.filter)
         return Reason.SUCCESS
 
