@@ -19,5 +19,6 @@ reasons.
 - `delivery`: sends queued messages, and handles their acknowledgements.
 - `journal`: writes changes, and holds back what depends on them.
 - `store`, `records`: the stored sessions and retained messages. `stats` reports them.
+- `skipped`: the times offline of a session that lags.
 - `topic_tree`: matches MQTT topics with filters.
 """

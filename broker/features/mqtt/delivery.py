@@ -13,12 +13,13 @@ from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent
+from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent, TakenBack
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConsumerBusy
 from magnetar.mqtt_filters import SHARE_PREFIX
+from metadata.levels import MQTT_FLEETS
 
 WINDOW_BYTES: Final = 256 << 10
 """How much a connection is sent beyond what its socket has taken."""
@@ -51,6 +52,7 @@ class Delivery:
         self._store = store
         self._clock = context.clock
         self._counters = context.counters
+        self._level = context.level
         self._journal = journal
         self.online: dict[MqttSession, RemoteConnection] = {}
         self.consumers: dict[MqttSession, None] = {}
@@ -176,6 +178,9 @@ class Delivery:
                     groups |= dict.fromkeys(self._groups(session))
             elif session.share and session.id in self._store.sessions:
                 groups[session] = None
+        while self._store.newly_stranded:
+            if group := self._store.sessions.get(self._store.newly_stranded.popitem()[0]):
+                groups[group] = None
         for group in groups:
             self._share_out(group)
 
@@ -277,6 +282,9 @@ class Delivery:
         """Give a shared subscription's messages in turn to the members that can take one now."""
         members = self._store.members.get(group.share, {})
         ready = deque(one for one in members if one in self.online)
+        if ready and group.id in self._store.stranded and self._level() >= MQTT_FLEETS:
+            for left in [*self._store.stranded[group.id]]:
+                self._journal.change(TakenBack(left.id, group.id, left.last_packet_id))
         while ready and (group.queue or group.lagging_from is not None):
             member = ready.popleft()
             if not self._drain(self.online[member], member):

@@ -105,6 +105,23 @@ class Retained(NamedTuple):
     expires_ms: int = 0
 
 
+class Skipping(NamedTuple):
+    """From this ordinal on, a lagging session stops or resumes being owed messages with QoS 0."""
+
+    session: int
+    ordinal: int
+
+
+class TakenBack(NamedTuple):
+    """A shared subscription takes back what a member has, except what was sent with QoS 2."""
+
+    session: int
+    group: int
+    """The shared subscription's session. It is 0 in a snapshot, which keeps only the packet id."""
+    last_packet_id: int
+    """Later messages get later ids, since the client may still acknowledge the old ones."""
+
+
 MqttChange = (
     Opened
     | Ended
@@ -117,6 +134,8 @@ MqttChange = (
     | Received
     | Lagging
     | Retained
+    | Skipping
+    | TakenBack
 )
 """The position of each type here is its stored number, so new types go last."""
 

@@ -18,12 +18,14 @@ from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.intake import PRODUCER_PREFIX
 from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.messages import Stored, heading_at, with_content
-from broker.features.mqtt.records import Lagging, Queued, Received, Retained
+from broker.features.mqtt.records import Lagging, Queued, Received, Retained, Skipping
+from broker.features.mqtt.skipped import is_skipped
 from broker.features.mqtt.store import MqttSession, MqttStore, Subscribers
 from broker.features.mqtt.topic_tree import TopicTree
 from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
+from metadata.levels import MQTT_FLEETS
 
 READ_BYTES: Final = 64 << 10
 UNREAD_BYTES: Final = 8 << 20
@@ -62,6 +64,7 @@ class Routing:
         self._fetcher = host.open_fetcher()
         self._store = store
         self._limits = context.limits
+        self._level = context.level
         self._journal = journal
         self._delivery = delivery
         self._unread: OrderedDict[int, list[Fetched]] = OrderedDict()
@@ -134,17 +137,25 @@ class Routing:
             )
         is_wanted_now = False
         for session, queued in _matches(store.subscribers, found).items():
-            is_online = self._delivery.is_online(session)
-            if session.lagging_from is not None or not (queued.qos or is_online):
+            is_owed = queued.qos > 0 or not store.is_offline(session)
+            if session.lagging_from is not None:
+                if not queued.qos:
+                    self._note_skipping(session, found.ordinal, not is_owed)
+            elif not is_owed:
                 continue
-            if self._is_full(session):
+            elif self._is_full(session):
                 lagging = Lagging(session.id, True, found.ordinal)
                 self._journal.change(lagging, session.is_durable)
             else:
                 self._delivery.queue(session, queued)
-                is_wanted_now |= is_online
+                is_wanted_now = is_wanted_now or self._delivery.is_online(session)
         if is_wanted_now:
             self._delivery.cache(found.ordinal, stored or found.stored())
+
+    def _note_skipping(self, session: MqttSession, ordinal: int, skips: bool) -> None:
+        """Store for `catch_up` whether a lagging session skips this message with QoS 0."""
+        if is_skipped(session.skipped, ordinal) != skips and self._level() >= MQTT_FLEETS:
+            self._journal.change(Skipping(session.id, ordinal), session.is_durable)
 
     def _is_full(self, session: MqttSession) -> bool:
         if self._store.queued_messages >= self._limits.queued_per_topic:
@@ -170,7 +181,8 @@ class Routing:
             if session not in self._store.members.get(one.filter, ()):
                 own.put(one.filter, {session: one})
         for found in self._messages(entries, first, end):
-            if (queued := _matches(own, found).get(session)) is not None:
+            queued = _matches(own, found).get(session)
+            if queued and (queued.qos or not is_skipped(session.skipped, found.ordinal)):
                 if self._is_full(session):
                     end = found.ordinal
                     self._keep_unread(session.id, [x for x in entries if x.entry.end_ordinal > end])

@@ -19,11 +19,14 @@ from broker.features.mqtt.records import (
     Released,
     Retained,
     Sent,
+    Skipping,
     Subscribed,
+    TakenBack,
     Unsubscribed,
     changes_in,
     records_of,
 )
+from broker.features.mqtt.skipped import Skipped, from_ordinal, with_bound
 from broker.features.mqtt.topic_tree import TopicTree
 from magnetar.mqtt_filters import SHARE_PREFIX
 
@@ -46,7 +49,9 @@ class MqttSession:
         "opened",
         "queue",
         "received",
+        "skipped",
         "subscriptions",
+        "was_taken_from",
     )
 
     def __init__(self, opened: Opened) -> None:
@@ -58,7 +63,9 @@ class MqttSession:
         """The sent messages by packet id. A released one is None."""
         self.received: set[int] = set()
         self.lagging_from: int | None = None
+        self.skipped: Skipped = ()
         self.last_packet_id = 0
+        self.was_taken_from = False
 
     @property
     def is_persistent(self) -> bool:
@@ -104,6 +111,9 @@ class MqttSession:
         yield from (Received(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
+        yield from (Skipping(self.id, one) for one in self.skipped)
+        if self.was_taken_from:
+            yield TakenBack(self.id, 0, self.last_packet_id)
 
 
 def retained_size(topic: str, message_bytes: int) -> int:
@@ -123,7 +133,17 @@ class MqttStore:
         self.retained: TopicTree[Retained] = TopicTree()
         self.retained_by_ordinal: dict[int, Retained] = {}
         self.retained_bytes = self.queued_messages = self.last_session_id = 0
+        self.stranded: dict[int, dict[MqttSession, None]] = {}
+        """By a shared subscription's session id, the offline sessions that have its messages."""
+        self.newly_stranded: dict[int, None] = {}
+        """The keys of `stranded` that delivery has not looked at yet."""
         self._parts: list[bytes] = []
+
+    def is_offline(self, session: MqttSession) -> bool:
+        """Return whether a session's client, or each member of a shared subscription, has left."""
+        if members := self.members.get(session.share):
+            return all(one.opened.offline_ms for one in members)
+        return session.opened.offline_ms != 0
 
     def restore(self, record: MqttChanged) -> None:
         """Apply a stored list of changes, once its last part has been replayed."""
@@ -157,6 +177,8 @@ class MqttStore:
             case Queued():
                 session.queue.append(change)
                 self.queued_messages += 1
+                if change.group and session.opened.offline_ms:
+                    self._set_stranded(session, change.group, True)
             case Sent():
                 queued = session.queue.popleft()
                 self.queued_messages -= 1
@@ -172,17 +194,57 @@ class MqttStore:
                 (received.add if change.is_stored else received.discard)(change.packet_id)
             case Opened():
                 session.opened = change
+                self._update_stranded(session, change.offline_ms != 0)
             case Subscribed():
                 self._subscribe(session, change)
             case Unsubscribed():
                 self._unsubscribe(session, change.filter)
             case Lagging():
                 session.lagging_from = change.ordinal if change.is_lagging else None
+                kept = from_ordinal(session.skipped, change.ordinal)
+                session.skipped = kept if change.is_lagging else ()
+            case Skipping():
+                session.skipped = with_bound(session.skipped, change.ordinal)
+            case TakenBack():
+                session.last_packet_id, session.was_taken_from = change.last_packet_id, True
+                if change.group:
+                    self._take_back(session, self.sessions[change.group])
             case Ended():
+                self._update_stranded(session, False)
+                self.stranded.pop(session.id, None)
                 for topic_filter in [*session.subscriptions]:
                     self._unsubscribe(session, topic_filter)
                 self.queued_messages -= len(session.queue)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
+
+    def _update_stranded(self, session: MqttSession, is_stranded: bool) -> None:
+        pending = chain(filter(None, session.in_flight.values()), session.queue)
+        for group in dict.fromkeys(one.group for one in pending if one.group):
+            self._set_stranded(session, group, is_stranded)
+
+    def _set_stranded(self, session: MqttSession, group: int, is_stranded: bool) -> None:
+        sessions = self.stranded.setdefault(group, {})
+        if is_stranded:
+            sessions[session] = self.newly_stranded[group] = None
+            return
+        sessions.pop(session, None)
+        if not sessions:
+            del self.stranded[group]
+
+    def _take_back(self, member: MqttSession, group: MqttSession) -> None:
+        """Move a member's messages to the front of its shared subscription's queue (T9)."""
+        sent = {
+            packet_id: one
+            for packet_id, one in member.in_flight.items()
+            if one and one.group == group.id and one.qos == 1
+        }
+        for packet_id in sent:
+            del member.in_flight[packet_id]
+        taken = [*sent.values(), *(one for one in member.queue if one.group == group.id)]
+        member.queue = deque(one for one in member.queue if one.group != group.id)
+        group.queue.extendleft(Queued(group.id, x.ordinal, x.qos, x.retain) for x in taken[::-1])
+        self.queued_messages += len(sent)
+        self._set_stranded(member, group.id, False)
 
     def _subscribe(self, session: MqttSession, change: Subscribed) -> None:
         session.subscriptions[change.filter] = change
