@@ -300,7 +300,10 @@ class MqttLimits:
     )
     max_sessions: int = setting(100_000, 1, 10_000_000, "Maximum number of sessions per topic.")
     max_subscriptions: int = setting(
-        1_000, 1, 1_000_000, "Maximum number of subscriptions per session."
+        10_000, 1, 1_000_000, "Maximum number of subscriptions per session."
+    )
+    max_topic_aliases: int = setting(
+        10, 0, 65_535, "Maximum number of topic aliases per connection, in each direction."
     )
     max_session_expiry_s: int = setting(
         30 * 86_400,

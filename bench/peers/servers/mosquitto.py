@@ -15,11 +15,16 @@ INSTALLED = CACHE / f"mosquitto-{VERSION}"
 SETTINGS = ("allow_anonymous true", "max_queued_messages 0", "set_tcp_nodelay true", "user root")
 
 
-@contextmanager
-def running(folder: Path, port: int) -> Iterator[None]:
+def install() -> None:
+    """Download the server and its tools, unless they are installed."""
     install_from_conda_forge(f"mosquitto={VERSION}", INSTALLED)
+
+
+@contextmanager
+def running(folder: Path, port: int, *more_settings: str) -> Iterator[None]:
+    install()
     path = folder / "mosquitto.conf"
-    path.write_text("\n".join([f"listener {port} {LOOPBACK}", *SETTINGS, ""]))
+    path.write_text("\n".join([f"listener {port} {LOOPBACK}", *SETTINGS, *more_settings, ""]))
     command = [str(INSTALLED / "sbin" / "mosquitto"), "-c", str(path)]
     with ExitStack() as stack:
         wait_for_port(start_server(stack, folder / "mosquitto.log", command), port)

@@ -152,7 +152,9 @@ class Clients:
             connection, kind=Event.CONNACK, session_present=session is not None, expiry_s=expiry_s
         )
         connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
-        self._delivery.attach(connection, store.sessions[opened.session])
+        session = store.sessions[opened.session]
+        session.checked_filters = tuple(wanted.readable) if wanted.is_confined else None
+        self._delivery.attach(connection, session)
 
     def _refusal(self, wanted: Connect) -> MagnetarError | None:
         if (session := self._store.by_client.get(wanted.client_id)) is None:
@@ -169,7 +171,8 @@ class Clients:
                 f"client id {quoted(wanted.client_id)} belongs to another role; use another id",
             )
         is_resumed = session.is_persistent and not wanted.clean_start
-        for one in session.subscriptions if wanted.is_confined and is_resumed else ():
+        must_check = wanted.is_confined and session.checked_filters != tuple(wanted.readable)
+        for one in session.subscriptions if must_check and is_resumed else ():
             if not any(covers(granted, without_share(one)) for granted in wanted.readable):
                 return Refusal(
                     Reason.NOT_AUTHORIZED,

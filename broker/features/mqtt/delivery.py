@@ -18,7 +18,6 @@ from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConsumerBusy
-from magnetar.mqtt_filters import SHARE_PREFIX
 from metadata.levels import MQTT_FLEETS
 
 WINDOW_BYTES: Final = 256 << 10
@@ -185,8 +184,7 @@ class Delivery:
             self._share_out(group)
 
     def _groups(self, session: MqttSession) -> list[MqttSession]:
-        shared = (one for one in session.subscriptions if one.startswith(SHARE_PREFIX))
-        return [self._store.by_client[GROUP_PREFIX + one] for one in shared]
+        return [self._store.by_client[GROUP_PREFIX + one] for one in session.shares]
 
     def _needs_log(self, session: MqttSession) -> None:
         self.needs_log[session] = None

@@ -136,7 +136,8 @@ class Routing:
                 Received(publisher.id, heading.packet_id, True), publisher.is_durable
             )
         is_wanted_now = False
-        for session, queued in _matches(store.subscribers, found).items():
+        matching = store.subscribers.filters_for(heading.topic)
+        for session, queued in _matches(matching, found).items():
             is_owed = queued.qos > 0 or not store.is_offline(session)
             if session.lagging_from is not None:
                 if not queued.qos:
@@ -176,12 +177,8 @@ class Routing:
         if session.id not in self._store.sessions:
             return
         end = min(end, self._store.routed_ordinal) if end > first else routed
-        own: TopicTree[Subscribers] = TopicTree()
-        for one in session.subscriptions.values():
-            if session not in self._store.members.get(one.filter, ()):
-                own.put(one.filter, {session: one})
         for found in self._messages(entries, first, end):
-            queued = _matches(own, found).get(session)
+            queued = _copy_for(session, self._store.subscribers, found)
             if queued and (queued.qos or not is_skipped(session.skipped, found.ordinal)):
                 if self._is_full(session):
                     end = found.ordinal
@@ -227,11 +224,19 @@ def _memory_of(entries: list[Fetched]) -> int:
     return sum(len(one.entry.body) + ENTRY_OVERHEAD_BYTES for one in entries)
 
 
-def _matches(subscribers: TopicTree[Subscribers], found: _Found) -> dict[MqttSession, Queued]:
+def _copy_for(
+    session: MqttSession, subscribers: TopicTree[Subscribers], found: _Found
+) -> Queued | None:
+    matching = subscribers.filters_for(found.heading.topic)
+    own = [{session: one[session]} for one in matching if session in one]
+    return _matches(own, found).get(session)
+
+
+def _matches(matching: list[Subscribers], found: _Found) -> dict[MqttSession, Queued]:
     """Return one copy per session, with the highest QoS of its matching subscriptions."""
     heading, ordinal, copies = found.heading, found.ordinal, dict[MqttSession, Queued]()
     publisher, qos, retain = heading.session if found.is_local else 0, heading.qos, heading.retain
-    for of_filter in subscribers.filters_for(heading.topic):
+    for of_filter in matching:
         for session, one in of_filter.items():
             if ordinal < one.first_ordinal or (one.no_local and session.id == publisher):
                 continue

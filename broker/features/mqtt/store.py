@@ -42,6 +42,7 @@ class MqttSession:
     """The stored state of one client id, or of one shared subscription."""
 
     __slots__ = (
+        "checked_filters",
         "id",
         "in_flight",
         "lagging_from",
@@ -49,6 +50,7 @@ class MqttSession:
         "opened",
         "queue",
         "received",
+        "shares",
         "skipped",
         "subscriptions",
         "was_taken_from",
@@ -58,6 +60,10 @@ class MqttSession:
         self.id = opened.session
         self.opened = opened
         self.subscriptions: dict[str, Subscribed] = {}
+        self.shares: dict[str, None] = {}
+        """The filters of those subscriptions that are shared."""
+        self.checked_filters: tuple[str, ...] | None = None
+        """The granted filters that are known to cover all its subscriptions. It is not stored."""
         self.queue: deque[Queued] = deque()
         self.in_flight: dict[int, Queued | None] = {}
         """The sent messages by packet id. A released one is None."""
@@ -250,6 +256,7 @@ class MqttStore:
         session.subscriptions[change.filter] = change
         if change.filter.startswith(SHARE_PREFIX) and not session.share:
             self.members.setdefault(change.filter, {})[session] = change
+            session.shares[change.filter] = None
         elif (subscribers := self.subscribers.get(change.filter)) is None:
             self.subscribers.put(change.filter, {session: change})
         else:
@@ -258,7 +265,7 @@ class MqttStore:
     def _unsubscribe(self, session: MqttSession, topic_filter: str) -> None:
         del session.subscriptions[topic_filter]
         if topic_filter.startswith(SHARE_PREFIX) and not session.share:
-            del self.members[topic_filter][session]
+            del self.members[topic_filter][session], session.shares[topic_filter]
             if not self.members[topic_filter]:
                 del self.members[topic_filter]
         elif (subscribers := self.subscribers.get(topic_filter)) is not None:

@@ -5,5 +5,6 @@
 - `login`: the user name, which also chooses the topic.
 - `websocket`: the handshake and the frames around the packets.
 - `packets`: turns packets into events, and events into packets.
+- `aliases`: the topic aliases of a connection, in both directions.
 - `fields`: the data types and properties of packets.
 """

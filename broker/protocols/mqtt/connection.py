@@ -58,7 +58,7 @@ class MqttConnection(asyncio.Protocol):
     def __init__(self, broker: Broker, connections: set[OpenConnection]) -> None:
         self._broker = broker
         self._connections = connections
-        self._codec = Codec()
+        self._codec = Codec(broker.settings.mqtt)
         self._received = bytearray()
         self._outgoing = WriteBuffer(self._send_packets)
         self._websocket: WebSocket | None = None

@@ -8,6 +8,7 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.reasons import Reason
+from broker.protocols.mqtt.aliases import BrokerAliases, ClientAliases
 from broker.protocols.mqtt.fields import (
     Properties,
     Property,
@@ -17,6 +18,7 @@ from broker.protocols.mqtt.fields import (
     encode_property,
 )
 from broker.protocols.varint import varint
+from broker.settings import MqttLimits
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import (
@@ -33,7 +35,10 @@ NEVER_EXPIRES: Final = 0xFFFFFFFF
 MAX_PACKET_BYTES: Final = (1 << 28) + 4
 ZERO_EXPIRY_MS: Final = 100
 """The shortest expiry. A message must be durable before a waiting subscriber can get it."""
-MAX_FILTERS: Final = 1_000
+MAX_FILTERS: Final = 20_000
+"""The filters of one packet, unless `mqtt.max_subscriptions` is higher."""
+BRIDGE_BIT: Final = 0x80
+"""A bridge of Mosquitto sets it in the protocol level."""
 MAX_REASON_CHARACTERS: Final = 500
 
 _VERSIONS: Final = {("MQIsdp", 3), ("MQTT", 4), ("MQTT", V5)}
@@ -84,9 +89,21 @@ class Login:
 class Codec:
     """The packets of one connection. Decoding raises InvalidFrame or Refusal."""
 
-    __slots__ = ("max_packet_bytes", "version", "wants_problems")
+    __slots__ = (
+        "_broker_aliases",
+        "_client_aliases",
+        "_is_bridge",
+        "_limits",
+        "max_packet_bytes",
+        "version",
+        "wants_problems",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, limits: MqttLimits) -> None:
+        self._limits = limits
+        self._is_bridge = False
+        self._client_aliases: ClientAliases | None = None
+        self._broker_aliases: BrokerAliases | None = None
         self.version = 4
         self.max_packet_bytes = MAX_PACKET_BYTES
         """The largest packet that the client accepts."""
@@ -100,15 +117,20 @@ class Codec:
     def decode_connect(self, body: bytes) -> Login:
         """Decode CONNECT, and keep the client's version and limits for later packets."""
         data = Reader(body)
-        if (protocol := (data.text(), data.number(1))) not in _VERSIONS:
+        name, level = data.text(), data.number(1)
+        if (name, version := level & ~BRIDGE_BIT) not in _VERSIONS:
             raise Refusal(Reason.UNSUPPORTED_VERSION, "unknown protocol; use MQTT 3.1, 3.1.1 or 5")
-        self.version, flags, keep_alive_s = protocol[1], data.number(1), data.number(2)
+        self.version, flags, keep_alive_s = version, data.number(1), data.number(2)
+        self._is_bridge = level >= BRIDGE_BIT and version != V5  # MQTT 5 has options instead
         will_qos = flags >> 3 & 3
         if flags & 1 or will_qos == 3 or (flags & 0x38 and not flags & 4):
             raise InvalidFrame(f"malformed CONNECT: invalid flags {flags:#04x}")
         properties = self._properties(data, *_OF_CONNECT)
         self.max_packet_bytes = properties.get(Property.MAXIMUM_PACKET_SIZE, MAX_PACKET_BYTES)
         self.wants_problems = bool(properties.get(Property.REQUEST_PROBLEM_INFORMATION, True))
+        aliases = properties.get(Property.TOPIC_ALIAS_MAXIMUM, 0)
+        if aliases := min(aliases, self._limits.max_topic_aliases):
+            self._broker_aliases = BrokerAliases(aliases)
         if Property.AUTHENTICATION_METHOD in properties:
             raise Refusal(
                 Reason.BAD_AUTHENTICATION_METHOD,
@@ -168,7 +190,9 @@ class Codec:
         event = Event(kind=Event.PUBLISH, packet_id=data.packet_id() if qos else 0)
         properties = data.properties(_OF_PUBLISH) if self.version == V5 else {}
         if Property.TOPIC_ALIAS in properties:
-            raise Refusal(Reason.INVALID_TOPIC_ALIAS, "topic aliases are not supported")
+            if self._client_aliases is None:
+                self._client_aliases = ClientAliases(self._limits.max_topic_aliases)
+            topic = self._client_aliases.resolve(properties[Property.TOPIC_ALIAS], topic)
         _fill(event.message, topic, qos, bool(flags & 1), properties)
         event.message.payload = data.rest()
         return event
@@ -176,9 +200,14 @@ class Codec:
     def _decode_filters(self, event: Event, data: Reader) -> None:
         event.packet_id, is_adding = data.packet_id(), event.kind == Event.SUBSCRIBE
         properties = self._properties(data, *[Property.SUBSCRIPTION_ID] * is_adding)
+        max_filters = max(MAX_FILTERS, self._limits.max_subscriptions)
         while data or not event.filters:
-            if len(event.filters) == MAX_FILTERS:
-                raise Refusal(Reason.QUOTA_EXCEEDED, f"a packet has over {MAX_FILTERS:,} filters")
+            if len(event.filters) == max_filters:
+                raise Refusal(
+                    Reason.QUOTA_EXCEEDED,
+                    f"a packet has over {max_filters:,} filters; use several packets, or raise the"
+                    " setting mqtt.max_subscriptions",
+                )
             one = event.filters.add(filter=data.text())
             if not (is_filter(one.filter) and is_filter(without_share(one.filter))):
                 one.reason = Reason.INVALID_TOPIC_FILTER
@@ -190,11 +219,13 @@ class Codec:
             one.identifier = properties.get(Property.SUBSCRIPTION_ID, 0)
             if one.no_local and one.filter.startswith(SHARE_PREFIX):
                 raise Refusal(Reason.PROTOCOL_ERROR, "a shared subscription cannot be No Local")
+            if self._is_bridge:
+                one.no_local, one.keeps_retain = not one.filter.startswith(SHARE_PREFIX), True
 
     # --- encoding
 
     def encode(self, event: Event, properties: Properties | None = None) -> bytes:
-        """Encode an event. The caller compares the size of a PUBLISH with `max_packet_bytes`."""
+        """Encode an event. A PUBLISH must be sent exactly if it fits into `max_packet_bytes`."""
         kind = event.kind
         if kind == Event.PUBLISH:
             return self._encode_publish(event)
@@ -214,6 +245,8 @@ class Codec:
         elif not event.reason:
             return _packet(_first_byte(kind), head[:2])
         known = encode_properties(properties or {})
+        if kind == Event.CONNACK and not event.reason and self._limits.max_topic_aliases:
+            known += encode_property(Property.TOPIC_ALIAS_MAXIMUM, self._limits.max_topic_aliases)
         if event.problem and (self.wants_problems or kind in (Event.CONNACK, Event.DISCONNECT)):
             text = "".join(filter(str.isprintable, event.problem[:MAX_REASON_CHARACTERS]))
             more = known + encode_property(Property.REASON_STRING, text)
@@ -234,12 +267,25 @@ class Codec:
         return _packet(_first_byte(kind), body)
 
     def _encode_publish(self, event: Event) -> bytes:
+        topic = event.message.topic
+        if (aliases := self._broker_aliases) is not None:
+            alias, is_known = aliases.choose(topic)
+            if alias:
+                packet = self._publish_packet(event, "" if is_known else topic, alias)
+                if len(packet) <= self.max_packet_bytes:  # otherwise it may fit without the alias
+                    aliases.sent(topic, alias)
+                    return packet
+        return self._publish_packet(event, topic, 0)
+
+    def _publish_packet(self, event: Event, topic: str, alias: int) -> bytes:
         message = event.message
-        head = binary(message.topic.encode())
+        head = binary(topic.encode())
         if qos := message.qos:
             head += event.packet_id.to_bytes(2)
         if self.version == V5:
             properties, identifiers = message.properties, event.identifiers
+            if alias:
+                properties += encode_property(Property.TOPIC_ALIAS, alias)
             if message.ttl_ms:
                 left_s = min(-(-message.ttl_ms // 1000), NEVER_EXPIRES)
                 properties += encode_property(Property.MESSAGE_EXPIRY, left_s)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.mqtt_rows import PAHO_GO, go_client
-from bench.peers.servers import run_tool
+from bench.peers.servers import mosquitto, run_tool
 from demo.cluster import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
@@ -18,11 +18,13 @@ PAHO_TESTS: Final = BUILT / "paho.test"
 GO_SOURCE: Final = BUILT / "paho-go"
 """A link to the module in Go's cache."""
 GMQTT: Final = BUILT / "gmqtt-0.8.0"
+MOSQUITTO_TOOLS: Final = mosquitto.INSTALLED / "bin"
 
 
 def download_all() -> None:
     """Download what is missing. This needs the network."""
     go_client()
+    mosquitto.install()
     if (BUILT / "complete").exists():
         return
     BUILT.mkdir(parents=True, exist_ok=True)

@@ -7,7 +7,7 @@ import pytest
 
 from bench.mqtt_rows import go_client
 from bench.peers.servers import run_tool
-from tests.interop.mqtt_clients.programs import BUILT
+from tests.interop.mqtt_clients.programs import BUILT, MOSQUITTO_TOOLS
 from tests.interop.rabbitmq_clients.test_programs import complete
 
 
@@ -34,7 +34,9 @@ def test_paho_go(ports):
 def test_mosquittos_tools(ports, version):
     def run(tool: str, port: int, *more: str) -> str:
         common = ("-h", "127.0.0.1", "-p", str(port), "-V", version, "-q", "2")
-        return run_tool(["timeout", "60", f"mosquitto_{tool}", *common, *more])
+        return run_tool(
+            ["timeout", "60", str(MOSQUITTO_TOOLS / f"mosquitto_{tool}"), *common, *more]
+        )
 
     session = ("-c", "-i", f"tools{version}", "-t", f"{version}/#")
     run("sub", ports[1], *session, "-E")

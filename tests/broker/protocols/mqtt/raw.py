@@ -136,7 +136,16 @@ class Raw:
             return error.reason
 
     def connect_packet(
-        self, client_id, *, clean=True, user="", password="", will=None, keep_alive_s=0, **more
+        self,
+        client_id,
+        *,
+        clean=True,
+        user="",
+        password="",
+        will=None,
+        keep_alive_s=0,
+        is_bridge=False,
+        **more,
     ) -> bytes:
         flags, tail = clean << 1 | bool(user) << 7 | bool(password) << 6, binary(client_id.encode())
         if will is not None:
@@ -144,7 +153,8 @@ class Raw:
             tail += self._properties({"will_delay": will.delay_s})
             tail += binary(will.topic.encode()) + binary(will.payload)
         tail += b"".join(binary(one.encode()) for one in (user, password) if one)
-        head = binary(b"MQIsdp" if self.version == 3 else b"MQTT") + bytes([self.version, flags])
+        level = self.version | is_bridge << 7
+        head = binary(b"MQIsdp" if self.version == 3 else b"MQTT") + bytes([level, flags])
         return packet(0x10, head + keep_alive_s.to_bytes(2) + self._properties(more) + tail)
 
     async def connect(self, client_id: str, **options) -> None:

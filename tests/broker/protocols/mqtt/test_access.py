@@ -167,3 +167,22 @@ async def test_an_acl_to_write_does_not_create_the_topic_but_a_grant_on_a_filter
 
     async with as_role(node, "device", "a"), as_role(node, "svc", "b"):
         pass
+
+
+async def test_an_alias_has_the_permissions_of_its_topic(node):
+    async with as_role(node, "device", "7") as device:
+        topics = "devices/7/out", "", "devices/8/in", ""
+        reasons = [await device.publish(one, b"", topic_alias=1) for one in topics]
+    assert reasons == [0, 0, 0x87, 0x87]
+
+
+async def test_a_session_is_checked_again_after_a_connection_with_wider_rights(node):
+    async with as_role(node, "device", "7", **PERSISTENT), client(node, "boss") as boss:
+        await boss.admin.permissions.grant("device", ["consume"], topic=TOPIC)
+        async with as_role(node, "device", "7", **PERSISTENT) as wide:
+            assert await wide.subscribe("#") == [1]
+            await boss.admin.permissions.revoke("device", topic=TOPIC)
+            await wide.closed()
+    with pytest.raises(Closed, match="may not read"):
+        async with as_role(node, "device", "7", **PERSISTENT):
+            pass

@@ -12,6 +12,7 @@ from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.topic_tree import TopicTree
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
+from broker.settings import MqttLimits
 from magnetar.mqtt_filters import covers, filter_grant_topic, is_filter, is_topic, split_grant_topic
 
 SEEDED = settings(derandomize=True, deadline=None, max_examples=200)
@@ -85,7 +86,10 @@ texts = st.text(
     st.integers(0, 99),
 )
 def test_a_message_survives_the_codec(topic, payload, qos, names, ttl_s):
-    codec, message = Codec(), Message(topic=topic, payload=payload, qos=qos, ttl_ms=1000 * ttl_s)
+    codec, message = (
+        Codec(MqttLimits()),
+        Message(topic=topic, payload=payload, qos=qos, ttl_ms=1000 * ttl_s),
+    )
     message.user_properties.extend(names * 2)
     codec.version, event = 5, Event(kind=Event.PUBLISH, packet_id=qos and 9, message=message)
 
