@@ -305,6 +305,9 @@ class MqttLimits:
     max_topic_aliases: int = setting(
         10, 0, 65_535, "Maximum number of topic aliases per connection, in each direction."
     )
+    sys_interval_s: float = setting(
+        10.0, 0.1, 3_600, "How often the subscribers of `$SYS` topics get the changed figures."
+    )
     max_session_expiry_s: int = setting(
         30 * 86_400,
         1,

@@ -13,6 +13,7 @@ reasons.
 - `coordinator`: connects the parts, and serves the link of each broker.
 - `clients`: connections, takeovers, wills and the expiry of sessions.
 - `subscribing`: subscriptions, shared ones included.
+- `system_topics`: the figures in `$SYS`. `reserved_topics` keeps clients from publishing there.
 - `intake`: stores published messages in batches.
 - `messages`: their form in a batch.
 - `routing`: matches the log's messages with the subscriptions.

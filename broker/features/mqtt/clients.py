@@ -20,6 +20,12 @@ from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.features.mqtt.records import Opened, Received
+from broker.features.mqtt.reserved_topics import (
+    asks_for_delay,
+    delay_refusal,
+    is_reserved,
+    reserved_refusal,
+)
 from broker.features.mqtt.store import MqttSession, MqttStore, retained_size
 from broker.features.mqtt.subscribing import Subscribing
 from broker.topic.on_done import OnDone
@@ -223,6 +229,7 @@ class Clients:
             self._store_message(session, will, partial(self._will_stored, session))
         else:
             self._counters.expired_sessions += session.is_persistent
+            self._store.traffic.expired_sessions += session.is_persistent
             self.subscribing.end(session)
 
     def _on_timer(self, session: MqttSession) -> None:
@@ -251,7 +258,11 @@ class Clients:
                 respond(None)
                 return
             message.packet_id = event.packet_id
-        refusal = self._intake.add_producer(connection)
+        traffic, topic = self._store.traffic, message.topic
+        traffic.received += 1
+        traffic.received_bytes += len(message.payload)
+        refusal = self._name_refusal(topic) if topic[0] == "$" else None
+        refusal = refusal or self._intake.add_producer(connection)
         if refusal is None and message.retain:
             refusal = self._retain_refusal(message)
         if refusal is not None:
@@ -259,6 +270,11 @@ class Clients:
             respond(refusal)
         else:
             self._store_message(session, message, respond)
+
+    def _name_refusal(self, topic: str) -> MagnetarError | None:
+        if asks_for_delay(topic) and not self._store.subscribers.filters_for(topic):
+            return delay_refusal(topic)
+        return reserved_refusal(topic) if is_reserved(topic) else None
 
     def _growth_bytes(self, message: Message) -> int:
         """Return what a message adds to the retained ones, and to those that are being stored."""

@@ -49,6 +49,7 @@ class MqttCoordinator:
             self._spawn(self.intake.run(), "MQTT intake"),
             self._spawn(self._route(host.log.end_ordinal), "MQTT routing"),
             self._spawn(self._read_for_sessions(), "MQTT reads"),
+            self._spawn(self.clients.subscribing.system_topics.run(self.commit), "MQTT figures"),
         ]
 
     @property

@@ -75,6 +75,9 @@ class Delivery:
         """Give a session a connection, which is first sent the messages that were in flight."""
         connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
         self.online[session] = connection
+        traffic = self._store.traffic
+        traffic.connects += 1
+        traffic.max_connections = max(traffic.max_connections, len(self.online))
         host, turn = self._host, partial(self._resume, session)
         self._throttles[session] = DispatchThrottle(
             host.dispatch_rates, host.policies, self._clock, turn
@@ -164,6 +167,7 @@ class Delivery:
         else:
             stored = self._cache[queued.ordinal][0]
             self._counters.deleted_messages += stored is None
+            self._store.traffic.dropped += stored is None
         return stored
 
     # --- sending
@@ -230,6 +234,7 @@ class Delivery:
         stored = self._content(queued)
         if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
             self._counters.expired_messages += 1
+            self._store.traffic.dropped += 1
             stored = None
         if stored is not None and queued.qos:
             packet_id = session.last_packet_id % MAX_PACKET_ID + 1
@@ -260,6 +265,9 @@ class Delivery:
     ) -> Event:
         size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
+        traffic = self._store.traffic
+        traffic.sent += 1
+        traffic.sent_bytes += len(stored.message.payload)
         if (throttle := self._throttles[session]).queues:
             throttle.spend(1, size_bytes - OVERHEAD_BYTES)
         event = self._journal.send(

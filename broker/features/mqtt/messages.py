@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from broker.features.mqtt.events_pb2 import Message
+from broker.features.mqtt.reserved_topics import is_reserved
 from magnetar.entry import Columns, EntryView, WireProtocol, encode_batch
 from magnetar.entry.headers import TAG_PROPERTY
 from magnetar.entry.layout import Flag
@@ -81,7 +82,9 @@ def heading_at(view: EntryView, index: int) -> Message:
     except DecodeError:
         message = Message(qos=MAX_QOS)
     key = view.partition_key(index)
-    message.topic = key if key is not None and is_topic(key) else DEFAULT_TOPIC
+    if key is None or not is_topic(key) or (key[0] == "$" and is_reserved(key)):
+        key, message.retain = DEFAULT_TOPIC, False
+    message.topic = key
     return message
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
@@ -126,11 +127,26 @@ def retained_size(topic: str, message_bytes: int) -> int:
     return message_bytes + 2 * len(topic) + RETAINED_OVERHEAD_BYTES * (topic.count("/") + 1)
 
 
+@dataclass(slots=True)
+class MqttTraffic:
+    """A topic's counts since this owner has loaded it. The bytes are those of payloads."""
+
+    received: int = 0
+    received_bytes: int = 0
+    sent: int = 0
+    sent_bytes: int = 0
+    dropped: int = 0
+    connects: int = 0
+    max_connections: int = 0
+    expired_sessions: int = 0
+
+
 class MqttStore:
     """It also holds the messages that are never written; see `MqttSession.keeps`."""
 
     def __init__(self, routed_ordinal: int = 0) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal
+        self.traffic = MqttTraffic()
         self.sessions: dict[int, MqttSession] = {}
         self.by_client: dict[str, MqttSession] = {}
         self.subscribers: TopicTree[Subscribers] = TopicTree()

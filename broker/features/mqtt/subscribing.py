@@ -12,6 +12,7 @@ from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.records import Ended, Opened, Queued, Retained, Subscribed, Unsubscribed
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
+from broker.features.mqtt.system_topics import SystemTopics
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share
 
 ALWAYS: Final = 0
@@ -30,6 +31,7 @@ class Subscribing:
         self._clock = context.clock
         self._journal = journal
         self._delivery = delivery
+        self.system_topics = SystemTopics(store, context, journal, delivery)
 
     def handle(self, connection: RemoteConnection, session: MqttSession, request: Event) -> None:
         """Handle SUBSCRIBE or UNSUBSCRIBE."""
@@ -41,8 +43,11 @@ class Subscribing:
             credit_bytes=request.credit_bytes,
         )
         for one in request.filters:
+            is_new = one.filter not in session.subscriptions
             reason = one.reason or (self._add if is_adding else self._remove)(session, one)
             response.filters.add(reason=reason)
+            if is_adding and reason <= MAX_QOS:
+                self.system_topics.subscribed(session, one, is_new)
             self._delivery.count_consumer(session)
         self._delivery.wake(session)
 

@@ -6,5 +6,6 @@
 - `websocket`: the handshake and the frames around the packets.
 - `packets`: turns packets into events, and events into packets.
 - `aliases`: the topic aliases of a connection, in both directions.
+- `queue_filters`: the filters that begin with `$queue/`.
 - `fields`: the data types and properties of packets.
 """

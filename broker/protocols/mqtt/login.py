@@ -10,6 +10,7 @@ from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.requests import Rights
+from broker.features.mqtt.reserved_topics import is_reserved, reserved_refusal
 from broker.protocols.credentials import ConnectionCredentials, password_header
 from broker.protocols.mqtt.packets import V5, Login
 from broker.service.broker import Broker
@@ -68,6 +69,8 @@ async def log_in(
         raise Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)) from None
     principal = credentials.principal
     rights = await broker.mqtt.authorize(principal, topic, connect.client_id, connection)
+    if is_reserved(will.topic):
+        raise reserved_refusal(will.topic)
     if will.topic and not rights.allow(PRODUCE, will.topic):
         raise broker.mqtt.refusal(principal, PRODUCE, topic, will.topic)
     connect.role, connect.is_administrator = principal.role, rights.is_administrator

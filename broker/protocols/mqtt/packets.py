@@ -17,6 +17,7 @@ from broker.protocols.mqtt.fields import (
     encode_properties,
     encode_property,
 )
+from broker.protocols.mqtt.queue_filters import add_shared_filters, reason_codes
 from broker.protocols.varint import varint
 from broker.settings import MqttLimits
 from magnetar.abridge import quoted
@@ -90,6 +91,7 @@ class Codec:
     """The packets of one connection. Decoding raises InvalidFrame or Refusal."""
 
     __slots__ = (
+        "_added_filters",
         "_broker_aliases",
         "_client_aliases",
         "_is_bridge",
@@ -102,6 +104,8 @@ class Codec:
     def __init__(self, limits: MqttLimits) -> None:
         self._limits = limits
         self._is_bridge = False
+        self._added_filters: dict[int, set[int]] = {}
+        """By packet id, what `add_shared_filters` has returned for a request without a response."""
         self._client_aliases: ClientAliases | None = None
         self._broker_aliases: BrokerAliases | None = None
         self.version = 4
@@ -169,6 +173,8 @@ class Codec:
             self._decode_reason(event, data, Property.REASON_STRING)
         elif kind in (Event.SUBSCRIBE, Event.UNSUBSCRIBE):
             self._decode_filters(event, data)
+            if added := add_shared_filters(event):
+                self._added_filters[event.packet_id] = added
         elif kind == Event.DISCONNECT:
             properties = self._decode_reason(event, data, *_OF_DISCONNECT)
             if Property.SESSION_EXPIRY in properties:
@@ -241,7 +247,7 @@ class Codec:
         elif kind == Event.DISCONNECT:
             head = head[2:]
         elif kind in (Event.SUBACK, Event.UNSUBACK):
-            head, tail = head[:2], bytes(one.reason for one in event.filters)
+            head, tail = head[:2], self._reason_codes(event)
         elif not event.reason:
             return _packet(_first_byte(kind), head[:2])
         known = encode_properties(properties or {})
@@ -255,6 +261,9 @@ class Codec:
                 return packet
         return _packet(_first_byte(kind), head + varint(len(known)) + known + tail)
 
+    def _reason_codes(self, event: Event) -> bytes:
+        return reason_codes(event, self._added_filters.pop(event.packet_id, set()))
+
     def _encode_old(self, event: Event) -> bytes:
         kind, body = event.kind, event.packet_id.to_bytes(2)
         if kind == Event.DISCONNECT:
@@ -263,7 +272,9 @@ class Codec:
             is_present = event.session_present and self.version > 3
             body = bytes([is_present, _RETURN_CODES.get(event.reason, _SERVER_UNAVAILABLE)])
         elif kind == Event.SUBACK:
-            body += bytes(min(one.reason, Reason.UNSPECIFIED_ERROR) for one in event.filters)
+            body += bytes(min(one, Reason.UNSPECIFIED_ERROR) for one in self._reason_codes(event))
+        elif kind == Event.UNSUBACK:
+            self._added_filters.pop(event.packet_id, None)
         return _packet(_first_byte(kind), body)
 
     def _encode_publish(self, event: Event) -> bytes:

@@ -186,3 +186,15 @@ async def test_a_session_is_checked_again_after_a_connection_with_wider_rights(n
     with pytest.raises(Closed, match="may not read"):
         async with as_role(node, "device", "7", **PERSISTENT):
             pass
+
+
+async def test_the_figures_need_a_grant_that_covers_them(node):
+    async with client(node, "boss") as boss:
+        for role, granted in [("all", "#"), ("probe", "$SYS/#")]:
+            topic = filter_grant_topic(granted, TOPIC)
+            await boss.admin.permissions.grant(role, ["consume"], topic=topic)
+    for role, reason in [("app", 0x87), ("all", 0x87), ("probe", 1)]:
+        async with as_role(node, role) as one:
+            assert await one.subscribe("$SYS/broker/version") == [reason]
+            await one.sync()
+            assert len(one.messages) == (role == "probe")

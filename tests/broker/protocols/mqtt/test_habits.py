@@ -6,6 +6,7 @@ import pytest
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.feature import Mqtt
 from broker.protocols.mqtt.aliases import MAX_ALIASED_CHARACTERS
 from broker.protocols.mqtt.fields import Reader, binary
 from broker.protocols.mqtt.packets import MAX_FILTERS, Codec
@@ -39,7 +40,7 @@ async def test_ten_thousand_subscriptions_fit_into_a_packet_and_no_delivery_read
     hub, device = await cluster.client("hub", **PERSISTENT), await cluster.client()
     filters = ["$share/g/jobs", *(f"state/{number}" for number in range(10_000))]
     assert await hub.subscribe(*filters, qos=0) == [0] * 10_000 + [0x97]
-    coordinator = next(iter(cluster.topic.features)).coordinator
+    coordinator = cluster.topic.features.get(Mqtt).coordinator
     session = coordinator._store.by_client["hub"]
     session.subscriptions = NotIterable(session.subscriptions)
 

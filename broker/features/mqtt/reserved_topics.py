@@ -1,0 +1,38 @@
+"""The MQTT topics to which clients cannot simply publish."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from broker.api.refusal import Refusal
+from broker.features.mqtt.reasons import Reason
+from magnetar.abridge import quoted
+
+SYSTEM_PREFIX: Final = "$SYS"
+BRIDGE_PREFIX: Final = "$SYS/broker/connection/"
+_DELAYED: Final = re.compile(r"\$delayed/\d+/")
+
+
+def is_reserved(topic: str) -> bool:
+    """Return whether only the broker may publish to a topic. Bridges report their own state."""
+    return topic.startswith(SYSTEM_PREFIX) and not topic.startswith(BRIDGE_PREFIX)
+
+
+def reserved_refusal(topic: str) -> Refusal:
+    return Refusal(
+        Reason.NOT_AUTHORIZED, f"only the broker publishes to {quoted(topic)}; use another topic"
+    )
+
+
+def asks_for_delay(topic: str) -> bool:
+    """Return whether EMQX would publish the message later, to the rest of the topic."""
+    return _DELAYED.match(topic) is not None
+
+
+def delay_refusal(topic: str) -> Refusal:
+    return Refusal(
+        Reason.INVALID_TOPIC_NAME,
+        f"{quoted(topic)} has no subscriber, and $delayed does not delay a message; send delayed"
+        " messages with the SDK or over HTTP",
+    )
