@@ -331,7 +331,18 @@ class MqttLimits:
         64 * MIB, 0, 4_096 * MIB, "Memory for the retained messages of a topic."
     )
     login_timeout_s: float = setting(
-        30.0, 0.1, 3_600, "How long a connection may stay open without having been accepted."
+        30.0,
+        0.1,
+        3_600,
+        "How long a connection may stay open without having been accepted, or while its broker"
+        " cannot reach the topic's owner.",
+    )
+    reconnect_timeout_s: float = setting(
+        45.0,
+        0.1,
+        3_600,
+        "How long a client has to connect again after its broker was drained, stopped or lost,"
+        " before its will is published.",
     )
 
 

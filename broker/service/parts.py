@@ -425,6 +425,7 @@ class BrokerParts:
         self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))
         self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
         self.mqtt_requests = MqttRequests(requests, self.links, self.link_server)
+        self.membership.on_draining = self.mqtt_requests.draining
 
     def _build_monitoring(self, context: BrokerContext) -> None:
         store, clock, settings = context.store, context.clock, context.settings

@@ -98,6 +98,9 @@ class TopicFeature:
     def maintain(self) -> None:
         """Do periodic work. Retention runs afterwards."""
 
+    async def hand_off(self) -> None:
+        """Finish its work, because a graceful close follows. It must return soon, and not raise."""
+
     def close(self, error: MagnetarError) -> None:
         """Stop its tasks and timers, and end its clients with this error."""
 

@@ -888,6 +888,8 @@ class Topic:
         This stops publishing, waits for pending writes, flushes the state, closes the log and
         notifies the clients. The topic is closed even if this method raises.
         """
+        for feature in self.features:
+            await feature.hand_off()
         if self.closing:
             return
         for subscription in self.durable_subscriptions():

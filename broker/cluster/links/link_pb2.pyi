@@ -149,13 +149,19 @@ class Open(_message.Message):
     CREATE_FIELD_NUMBER: _builtins.int
     PRODUCER_NAME_FIELD_NUMBER: _builtins.int
     MQTT_TOPIC_FIELD_NUMBER: _builtins.int
+    MQTT_LINK_FIELD_NUMBER: _builtins.int
+    MQTT_STREAM_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     queue: _builtins.bytes
     """A change. It is empty for the topology."""
     create: _builtins.bool
     producer_name: _builtins.str
     mqtt_topic: _builtins.str
-    """If it is set, the other fields are not."""
+    """If it is set, the fields above are not."""
+    mqtt_link: _builtins.int
+    """A random id, which is the same in all streams of a link."""
+    mqtt_stream: _builtins.int
+    """It counts these streams."""
     def __init__(
         self,
         *,
@@ -164,10 +170,12 @@ class Open(_message.Message):
         create: _builtins.bool = ...,
         producer_name: _builtins.str = ...,
         mqtt_topic: _builtins.str = ...,
+        mqtt_link: _builtins.int = ...,
+        mqtt_stream: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "mqtt_topic", b"mqtt_topic", "namespace", b"namespace", "producer_name", b"producer_name", "queue", b"queue"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "mqtt_link", b"mqtt_link", "mqtt_stream", b"mqtt_stream", "mqtt_topic", b"mqtt_topic", "namespace", b"namespace", "producer_name", b"producer_name", "queue", b"queue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

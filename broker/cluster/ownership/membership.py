@@ -63,6 +63,8 @@ class Membership:
         self.stopping = False
         """True once the broker has begun to stop, or another broker has taken its id."""
         self.draining = False
+        self.on_draining: Callable[[], None] = lambda: None
+        """Called when the broker begins to drain."""
         """Whether the broker is draining, that is, moving all its topics to other brokers.
 
         The flag is kept when the broker reconnects to the metadata store. A restart clears it.
@@ -113,7 +115,9 @@ class Membership:
         """Set the draining flag in the registration. Raises NotServing or MetadataError."""
         async with self._changing:
             await self.brokers.set_draining(self.me(), draining)
-        self.draining = draining
+        has_begun, self.draining = draining and not self.draining, draining
+        if has_begun:
+            self.on_draining()
 
     async def set_unreachable_bookies(self, bookies: tuple[str, ...]) -> None:
         """Publish the bookies that this broker cannot reach, for `cluster health`.

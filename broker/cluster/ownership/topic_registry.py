@@ -197,7 +197,7 @@ class TopicRegistry:
 
         A new load of the topic waits for the task. Return None if the topic is already closing.
         """
-        if topic.closing:
+        if topic.closing or topic.name in self._closing:
             work.close()
             return None
         topic.closing = True

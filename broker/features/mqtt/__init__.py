@@ -9,8 +9,10 @@ reasons.
 - `requests`: authorizes clients, at any broker.
 - `feature`: plugs the sessions into their topic.
 - `context`: what these classes need from their topic and their broker.
-- `link`: carries the events of a broker's clients to the owner. `link_acceptor` accepts it there.
-- `coordinator`: connects the parts, and serves the link of each broker.
+- `link`: carries the events of a broker's clients to the owner. `link_acceptor` accepts it there,
+  and `broker_link` serves it.
+- `linked_connection`: what a client's broker keeps, to resume a connection at the next owner.
+- `coordinator`: connects the parts, and hands them off.
 - `clients`: connections, takeovers, wills and the expiry of sessions.
 - `subscribing`: subscriptions, shared ones included.
 - `system_topics`: the figures in `$SYS`. `reserved_topics` keeps clients from publishing there.

@@ -1,6 +1,7 @@
 """The life of each client id: its connections, its publishes, its will and its session's expiry.
 
 A client's requests take effect in their order, and after its earlier publishes were routed (T5).
+A session is suspended while its client may be connected elsewhere, or about to return (T7).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Final
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext
@@ -19,7 +21,7 @@ from broker.features.mqtt.events_pb2 import Connect, Event, Message
 from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.reasons import Reason, reason_of
-from broker.features.mqtt.records import Opened, Received
+from broker.features.mqtt.records import Attached, Opened, Received
 from broker.features.mqtt.reserved_topics import (
     asks_for_delay,
     delay_refusal,
@@ -32,6 +34,9 @@ from broker.topic.on_done import OnDone
 from magnetar.abridge import quoted
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
+from metadata.levels import MQTT_FLEETS
+
+TAKEOVER_TIMEOUT_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
 
@@ -65,6 +70,7 @@ class Clients:
         self._limits = context.limits
         self._clock = context.clock
         self._counters = context.counters
+        self._level = context.level
         self._journal = journal
         self._delivery = delivery
         self._intake = intake
@@ -72,23 +78,26 @@ class Clients:
         self.subscribing = Subscribing(store, context, journal, delivery)
         self._busy: dict[str, _Busy] = {}
         self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
+        self._successors: dict[MqttSession, list[tuple[RemoteConnection, Event]]] = {}
+        """The CONNECTs that wait for the end of a session's connection at another broker."""
         self._reserved: Counter[str] = Counter()
         self._reserved_bytes = 0
 
     @property
-    def has_wills(self) -> bool:
-        """Whether any session has a will that is not published yet."""
-        return any(one.opened.will for one in self._store.sessions.values())
+    def has_deadlines(self) -> bool:
+        """Whether a session is suspended, or has a will that is not published yet."""
+        sessions = self._store.sessions.values()
+        return bool(self._delivery.suspended) or any(one.opened.will for one in sessions)
 
     def loaded(self) -> None:
-        """Mark the restored sessions as offline, and start the timers of their wills and expiry."""
+        """Suspend the sessions that were connected, and start the timers of the others."""
         for session in [*self._store.sessions.values()]:
             if session.share:
                 self.subscribing.end_if_unused(session.share)
-                continue
-            if not session.opened.offline_ms:
-                self._journal.change(session.opened._replace(offline_ms=self._clock.wall_ms()))
-            self._check_deadlines(session)
+            elif session.opened.offline_ms:
+                self._check_deadlines(session)
+            else:
+                self._suspend(session)
 
     def close(self) -> None:
         """Cancel the timers of wills and session expiry."""
@@ -98,9 +107,12 @@ class Clients:
     def handle(self, connection: RemoteConnection, event: Event) -> None:
         """Handle a client's event, or queue it until the client's earlier messages are routed."""
         kind, session = event.kind, connection.session
-        if session is None and kind != Event.CONNECT:
-            if kind == Event.DISCONNECT and (busy := self._busy.get(connection.client_id)):
-                busy.waiting = deque(one for one in busy.waiting if one[0] is not connection)
+        if session is None and kind != Event.CONNECT and kind != Event.RESUME:
+            if kind == Event.DISCONNECT:
+                connection.has_ended = True
+                if busy := self._busy.get(connection.client_id):
+                    busy.waiting = deque(one for one in busy.waiting if one[0] is not connection)
+                self._confirm(connection, event)
         elif session is not None and kind in (Event.PUBACK, Event.PUBREC, Event.PUBCOMP):
             self._delivery.acknowledge(connection, session, event)
         elif session is not None and kind == Event.PUBREL:
@@ -113,11 +125,14 @@ class Clients:
         ):
             busy.waiting.append((connection, event))
         elif session is None:
-            self._connect(connection, event)
+            if not connection.has_ended:
+                (self._connect if kind == Event.CONNECT else self._resume)(connection, event)
         elif kind == Event.PUBLISH:
             self._publish(connection, session, event)
         elif kind == Event.DISCONNECT:
             self._disconnect(session, event)
+            self._confirm(connection, event)
+            self._admit_successors(session)
         else:
             self.subscribing.handle(connection, session, event)
 
@@ -125,6 +140,10 @@ class Clients:
 
     def _connect(self, connection: RemoteConnection, event: Event) -> None:
         wanted, store = event.connect, self._store
+        if event.is_duplicate and (session := self._take_attached(connection)) is not None:
+            assert session.attached is not None
+            self._accept(connection, session, wanted, session.attached.was_present)
+            return
         if (refusal := self._refusal(wanted)) is not None:
             self._journal.send(
                 connection, kind=Event.CONNACK, reason=reason_of(refusal), problem=str(refusal)
@@ -132,10 +151,15 @@ class Clients:
             return
         if (session := store.by_client.get(wanted.client_id)) is not None:
             if (old := self._delivery.online.get(session)) is not None:
-                problem = "another connection has the same client id"
-                reason = Reason.SESSION_TAKEN_OVER
-                self._journal.send(old, kind=Event.DISCONNECT, reason=reason, problem=problem)
+                if session in self._successors or (
+                    session.opened.will and old.send != connection.send
+                ):
+                    self._await_end(old, session, connection, event)
+                    return
+                self._send_taken_over(old)
                 self._set_offline(session, session.opened)
+            elif session in self._delivery.suspended:  # it has returned in time
+                self._set_offline(session, session.opened._replace(will=b""))
             if wanted.clean_start:
                 self._journal.change(session.opened._replace(expiry_s=0))
             self._check_deadlines(session)
@@ -154,13 +178,79 @@ class Clients:
             wanted.will_delay_s,
         )
         self._journal.change(opened)  # for any session, because only the owner can write it
+        self._accept(connection, store.sessions[opened.session], wanted, session is not None)
+
+    def _accept(
+        self, connection: RemoteConnection, session: MqttSession, wanted: Connect, was_present: bool
+    ) -> None:
+        if is_resumable := bool(connection.link) and self._level() >= MQTT_FLEETS:
+            self._journal.change(Attached(session.id, connection.link, connection.id, was_present))
         self._journal.send(
-            connection, kind=Event.CONNACK, session_present=session is not None, expiry_s=expiry_s
+            connection,
+            kind=Event.CONNACK,
+            session_present=was_present,
+            expiry_s=session.opened.expiry_s,
+            is_resumable=is_resumable,
         )
         connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
-        session = store.sessions[opened.session]
         session.checked_filters = tuple(wanted.readable) if wanted.is_confined else None
         self._delivery.attach(connection, session)
+
+    def _resume(self, connection: RemoteConnection, event: Event) -> None:
+        if (session := self._take_attached(connection)) is not None:
+            assert session.attached is not None
+            self._journal.change(session.attached)  # only the owner can write it
+            self._journal.send(connection, kind=Event.RESUME)
+            max_in_flight = min(event.connect.receive_maximum, self._limits.max_in_flight)
+            connection.max_in_flight = max_in_flight
+            self._delivery.reattach(connection, session, event)
+        elif (other := self._store.by_client.get(connection.client_id)) and other.attached:
+            self._send_taken_over(connection)
+        else:
+            problem = "the topic's owner has ended this connection while it was unreachable"
+            reason = Reason.SERVER_UNAVAILABLE
+            self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=problem)
+
+    def _take_attached(self, connection: RemoteConnection) -> MqttSession | None:
+        """Return the session that a connection had in an earlier stream, and end its suspension."""
+        session = self._store.by_client.get(connection.client_id)
+        if session is None or session in self._successors:
+            return None
+        if not session.is_attached_to(connection.link, connection.id):
+            return None
+        self._detach(session)
+        return session
+
+    def _send_taken_over(self, connection: RemoteConnection) -> None:
+        problem, reason = "another connection has the same client id", Reason.SESSION_TAKEN_OVER
+        self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=problem)
+
+    def _await_end(
+        self, old: RemoteConnection, session: MqttSession, new: RemoteConnection, event: Event
+    ) -> None:
+        """Let the old connection's broker say how it has ended, which decides about its will (T7).
+
+        A goodbye, or the news of a drain or a crash, may be slower than the client's return.
+        """
+        if session not in self._successors:
+            self._send_taken_over(old)
+            lost = Event(kind=Event.DISCONNECT, may_return=True)
+            self._timers[session] = asyncio.get_running_loop().call_later(
+                TAKEOVER_TIMEOUT_S, self._handle_and_commit, old, lost
+            )
+        self._successors.setdefault(session, []).append((new, event))
+
+    def _handle_and_commit(self, connection: RemoteConnection, event: Event) -> None:
+        self.handle(connection, event)
+        self._commit()
+
+    def _admit_successors(self, session: MqttSession) -> None:
+        for waiting in self._successors.pop(session, ()):
+            self.handle(*waiting)
+
+    def _confirm(self, connection: RemoteConnection, disconnect: Event) -> None:
+        if disconnect.request:
+            self._journal.send(connection, request=disconnect.request)
 
     def _refusal(self, wanted: Connect) -> MagnetarError | None:
         if (session := self._store.by_client.get(wanted.client_id)) is None:
@@ -190,6 +280,9 @@ class Clients:
         return None
 
     def _disconnect(self, session: MqttSession, event: Event) -> None:
+        if event.may_return:
+            self._suspend(session)
+            return
         opened = session.opened
         if event.reason == Reason.SUCCESS:
             opened = opened._replace(will=b"")
@@ -200,10 +293,27 @@ class Clients:
         self._set_offline(session, opened)
         self._check_deadlines(session)
 
-    def _set_offline(self, session: MqttSession, opened: Opened) -> None:
-        self._intake.remove_producer(self._delivery.online[session])
-        self._delivery.detach(session)
-        self._journal.change(opened._replace(offline_ms=self._clock.wall_ms()))
+    def _detach(self, session: MqttSession) -> None:
+        if (connection := self._delivery.online.get(session)) is not None:
+            self._intake.remove_producer(connection)
+            self._delivery.detach(session)
+        self._delivery.suspended.pop(session, None)
+        self._cancel_timer(session)
+
+    def _set_offline(self, session: MqttSession, opened: Opened, since_ms: int = 0) -> None:
+        self._detach(session)
+        self._journal.change(opened._replace(offline_ms=since_ms or self._clock.wall_ms()))
+
+    def _suspend(self, session: MqttSession) -> None:
+        self._detach(session)
+        self._delivery.suspended[session] = None
+        self._timers[session] = asyncio.get_running_loop().call_later(
+            self._limits.reconnect_timeout_s, self._not_returned, session, self._clock.wall_ms()
+        )
+
+    def _not_returned(self, session: MqttSession, since_ms: int) -> None:
+        self._set_offline(session, session.opened, since_ms)
+        self._on_timer(session)
 
     # --- wills and expiry
 
@@ -336,7 +446,12 @@ class Clients:
         error: MagnetarError | None,
     ) -> None:
         kind = Event.PUBREC if event.message.qos == 2 else Event.PUBACK
-        fields = {"kind": kind, "packet_id": event.packet_id, "credit_bytes": event.credit_bytes}
+        fields = {
+            "kind": kind,
+            "packet_id": event.packet_id,
+            "request": event.request,
+            "credit_bytes": event.credit_bytes,
+        }
         if error is None or (kind == Event.PUBREC and event.packet_id in session.received):
             self._journal.send_at_once(connection, **fields)
         else:
@@ -344,7 +459,8 @@ class Clients:
             self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
 
     def _complete(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
-        packet_id, reason = event.packet_id, Reason.PACKET_ID_NOT_FOUND
+        packet_id = event.packet_id
+        reason = Reason.SUCCESS if event.is_duplicate else Reason.PACKET_ID_NOT_FOUND
         if packet_id in session.received:
             reason = Reason.SUCCESS
             self._journal.change(Received(session.id, packet_id, False), session.is_durable)
@@ -353,5 +469,6 @@ class Clients:
             kind=Event.PUBCOMP,
             packet_id=packet_id,
             reason=reason,
+            request=event.request,
             credit_bytes=event.credit_bytes,
         )

@@ -4,25 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Final, NoReturn
 
-from broker.cluster.links.link_pb2 import Request, Response
+from broker.cluster.links.link_pb2 import Open
 from broker.cluster.links.session import LinkSession
+from broker.features.mqtt.broker_link import BrokerLink
 from broker.features.mqtt.clients import Clients
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Event, Events
 from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Journal, RemoteConnection
+from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.records import HandedOff
 from broker.features.mqtt.routing import Routing
 from broker.features.mqtt.store import MqttStore
-from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
+from metadata.levels import MQTT_FLEETS
 
 RETRY_S: Final = 1.0
-MAX_RESPONSE_BYTES: Final = 1 << 20
+HAND_OFF_TIMEOUT_S: Final = 2.0
+HAND_OFF_POLL_S: Final = 0.002
 
 _log = logging.getLogger(__name__)
 
@@ -34,12 +38,13 @@ class MqttCoordinator:
         self._host = host
         self._store = store
         self._clock = context.clock
+        self._level = context.level
         self._journal = journal = Journal(host, store)
         self._delivery = delivery = Delivery(host, store, context, journal, self.commit)
         self._routing = Routing(host, store, context, journal, delivery)
         self.intake = Intake(host, context, self._report)
         self.clients = Clients(store, context, journal, delivery, self.intake, self.commit)
-        self.links: dict[LinkSession, None] = {}
+        self.links: dict[BrokerLink, None] = {}
         self.problem = ""
         """Why the log cannot be read now."""
         self._has_messages, self._is_loaded = asyncio.Event(), asyncio.Event()
@@ -58,14 +63,19 @@ class MqttCoordinator:
         return len(self._delivery.online)
 
     @property
+    def is_resumable(self) -> bool:
+        """Whether all connections would outlive this owner."""
+        return all(one.attached for one in self._delivery.online)
+
+    @property
     def consumers(self) -> int:
         """The number of connected clients that have a subscription."""
         return len(self._delivery.consumers)
 
     @property
     def in_use(self) -> bool:
-        """Whether links, pending messages or wills keep the topic loaded."""
-        return bool(self.links or self.intake.pending_bytes) or self.clients.has_wills
+        """Whether links, pending messages, wills or suspended sessions keep the topic loaded."""
+        return bool(self.links or self.intake.pending_bytes) or self.clients.has_deadlines
 
     def wake(self) -> None:
         """Start routing, because the log has new messages."""
@@ -84,35 +94,75 @@ class MqttCoordinator:
 
     def maintain(self) -> None:
         """Close an idle producer, drop expired retained messages, and store the routed ordinal."""
+        if self.is_closed:
+            return
         if not self.connections:
             self.intake.close_if_idle()
         self.clients.subscribing.remove_expired_retained()
         self._journal.commit(always_write=self._store.durable_ordinal < self._store.routed_ordinal)
 
-    def close(self, error: MagnetarError) -> None:
-        """Cancel the tasks and timers, and end all links with `error`."""
+    async def hand_off(self) -> None:
+        """Finish what the next owner could not tell from the log, and then tell the brokers (T6).
+
+        If that takes too long, they go on as after a crash.
+        """
+        if self.is_closed or self._level() < MQTT_FLEETS or not self._is_loaded.is_set():
+            return
+        self.intake.stop()
+        if not await self._until(lambda: self.intake.is_settled) or self.is_closed:
+            return
+        self._stop()
+        self._delivery.store_queues()
+        self._journal.change(HandedOff())
+        self._journal.commit()
+        if not await self._until(lambda: self._journal.is_idle):
+            return
+        for link in self.links:
+            link.send(Events(events=[Event(kind=Event.HANDED_OFF)]))
+
+    async def _until(self, is_done: Callable[[], bool]) -> bool:
+        deadline_s = self._clock.monotonic_s() + HAND_OFF_TIMEOUT_S
+        while not (is_done() or self._host.closing) and self._clock.monotonic_s() < deadline_s:
+            await self._clock.sleep(HAND_OFF_POLL_S)
+        return is_done()
+
+    def _stop(self) -> None:
         self.is_closed = True
         for task in self._tasks:
             task.cancel()
-        for link in [*self.links]:
-            link.end(error)
         self.clients.close()
         self._delivery.close()
 
-    async def accept(self, link: LinkSession) -> BrokerLink:
+    def close(self, error: MagnetarError) -> None:
+        """Cancel the tasks and timers, and end all links with `error`."""
+        self._stop()
+        for link in [*self.links]:
+            link.session.end(error)
+
+    async def accept(self, session: LinkSession, request: Open) -> BrokerLink:
         """Return a link's handler, once the messages of the previous owner are routed (T1).
 
-        Raises ConnectionFailed if the topic is on standby.
+        Raises ConnectionFailed if the topic is on standby, or the link has a newer stream.
         """
+        link = BrokerLink(self, session, request)
         if self._host.standby:
-            raise ConnectionFailed(f"{self._host.name}: {self._host.standby}")
+            problem, reason = f"{self._host.name}: {self._host.standby}", Reason.SERVER_UNAVAILABLE
+            link.send(Events(events=[Event(kind=Event.DISCONNECT, reason=reason, problem=problem)]))
+            raise ConnectionFailed(problem)
+        for other in [one for one in self.links if link.id and one.id == link.id]:
+            replaced = ConnectionFailed("the link has opened a newer stream")
+            if other.stream > link.stream:
+                raise replaced
+            other.session.end(replaced)
+        if self.is_closed:
+            raise NotOwner(f"{self._host.name} is moving to another broker; look it up again")
         self.links[link] = None
         try:
             await self._is_loaded.wait()
         except asyncio.CancelledError:
             del self.links[link]
             raise
-        return BrokerLink(self, link)
+        return link
 
     def commit(self) -> None:
         """Send queued messages to the clients that have room, and write the pending changes."""
@@ -179,50 +229,3 @@ class MqttCoordinator:
                 await yield_to_loop()
             if failure is not None:
                 await self._wait_after(failure)
-
-
-class BrokerLink:
-    """Serves the connections of one broker. They end with its link."""
-
-    def __init__(self, coordinator: MqttCoordinator, link: LinkSession) -> None:
-        self._coordinator = coordinator
-        self._link = link
-        self._connections: dict[int, RemoteConnection] = {}
-
-    async def handle(self, request: Request) -> Response:
-        """Handle a request's events. It first waits while too many messages are pending."""
-        await self._coordinator.intake.until_room()
-        connections, handle = self._connections, self._coordinator.clients.handle
-        for event in Events.FromString(request.mqtt_events).events:
-            number, kind = event.connection, event.kind
-            if kind == Event.CONNECT:
-                connections[number] = RemoteConnection(self._send, number, event.connect.client_id)
-            handle(
-                connections.pop(number) if kind == Event.DISCONNECT else connections[number], event
-            )
-        self._coordinator.commit()
-        return Response()
-
-    def _send(self, events: Events) -> None:
-        parts = [events]
-        if events.ByteSize() > MAX_RESPONSE_BYTES:
-            parts, size_bytes = [Events()], 0
-            for event in events.events:
-                if size_bytes and size_bytes + event.ByteSize() > MAX_RESPONSE_BYTES:
-                    parts.append(Events())
-                    size_bytes = 0
-                size_bytes += event.ByteSize()
-                parts[-1].events.append(event)
-        for part in parts:
-            self._link.respond(Response(mqtt_events=part.SerializeToString()))
-
-    def close(self) -> None:
-        """Disconnect the link's clients as if their connections had broken."""
-        coordinator = self._coordinator
-        del coordinator.links[self._link]
-        if coordinator.is_closed:
-            return
-        lost = Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR)
-        for connection in self._connections.values():
-            coordinator.clients.handle(connection, lost)
-        coordinator.commit()

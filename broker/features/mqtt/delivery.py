@@ -13,7 +13,15 @@ from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import Acknowledged, Queued, Released, Sent, TakenBack
+from broker.features.mqtt.records import (
+    Acknowledged,
+    KeptQueued,
+    QueueCleared,
+    Queued,
+    Released,
+    Sent,
+    TakenBack,
+)
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
@@ -54,6 +62,8 @@ class Delivery:
         self._level = context.level
         self._journal = journal
         self.online: dict[MqttSession, RemoteConnection] = {}
+        self.suspended: dict[MqttSession, None] = {}
+        """The sessions that have no connection at this owner, but may have one at their broker."""
         self.consumers: dict[MqttSession, None] = {}
         """The online sessions that have a subscription."""
         self._throttles: dict[MqttSession, DispatchThrottle] = {}
@@ -65,11 +75,11 @@ class Delivery:
         self.log_needed = Waiters()
 
     def is_online(self, session: MqttSession) -> bool:
-        """Return whether a session, or any member of a shared subscription, is connected."""
-        if session in self.online:
+        """Return whether a session, or any member of a shared subscription, may be connected."""
+        if session in self.online or session in self.suspended:
             return True
         members = self._store.members.get(session.share, ())
-        return any(one in self.online for one in members)
+        return any(one in self.online or one in self.suspended for one in members)
 
     def attach(self, connection: RemoteConnection, session: MqttSession) -> None:
         """Give a session a connection, which is first sent the messages that were in flight."""
@@ -84,6 +94,26 @@ class Delivery:
         )
         self.count_consumer(session)
         self.wake(session)
+
+    def reattach(self, connection: RemoteConnection, session: MqttSession, request: Event) -> None:
+        """Attach a resumed connection, which is sent only what has not reached its broker (T6)."""
+        self.attach(connection, session)
+        connection.unread_bytes, unacknowledged = request.credit_bytes, {*request.unacknowledged}
+        for packet_id in [*session.in_flight]:
+            if packet_id in unacknowledged:
+                del connection.resend[packet_id]
+            elif session.deliveries[packet_id] <= request.delivery:
+                del connection.resend[packet_id]
+                self._journal.change(Acknowledged(session.id, packet_id))
+
+    def store_queues(self) -> None:
+        """Make the queued messages with QoS 0 durable too, for the next owner."""
+        for session in self._store.sessions.values():
+            if session.is_durable and not all(map(session.keeps, session.queue)):
+                queue = [*session.queue]
+                self._journal.change(QueueCleared(session.id))
+                for one in queue:
+                    self._journal.change(one if one.qos else KeptQueued(*one))
 
     def detach(self, session: MqttSession) -> None:
         """Remove a session's connection. Its messages in flight are kept."""
@@ -253,7 +283,8 @@ class Delivery:
         elif queued and queued.qos == 1:
             self._journal.change(Acknowledged(session.id, packet_id), session.keeps(queued))
         else:  # also without a message, because the client may hold the packet id
-            self._release(connection, session, packet_id)
+            release = self._release(connection, session, packet_id)
+            release.delivery = session.deliveries.get(packet_id, 0)
 
     def _publish(
         self,
@@ -277,6 +308,7 @@ class Delivery:
             credit_bytes=size_bytes,
             message=stored.message,
             identifiers=queued.identifiers,
+            delivery=session.deliveries.get(packet_id),
         )
         message = event.message
         message.qos, message.retain = queued.qos, queued.retain
@@ -308,7 +340,7 @@ class Delivery:
                 identifier.to_bytes(4) if identifier else b"",
                 group=group.id,
             )
-            self._journal.change(Sent(group.id), queued.qos > 0)
+            self._journal.change(Sent(group.id), group.keeps(queued))
             self._journal.change(copy, member.keeps(copy))
             if self._drain(self.online[member], member):
                 ready.append(member)
@@ -330,11 +362,11 @@ class Delivery:
             is_kept = session.keeps(session.in_flight[packet_id])
             self._journal.change(Acknowledged(session.id, packet_id), is_kept)
         if event.credit_bytes:
-            self._journal.send(connection, credit_bytes=event.credit_bytes)
+            self._journal.send(connection, request=event.request, credit_bytes=event.credit_bytes)
         connection.resend.pop(packet_id, None)
         self._changed[session] = None
 
-    def _release(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> None:
+    def _release(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> Event:
         is_kept = session.keeps(session.in_flight[packet_id])
         self._journal.change(Released(session.id, packet_id), is_kept)
-        self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)
+        return self._journal.send(connection, kind=Event.PUBREL, packet_id=packet_id)

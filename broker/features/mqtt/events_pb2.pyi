@@ -119,10 +119,14 @@ class Event(_message.Message):
         PINGREQ: Event._Kind.ValueType  # 12
         PINGRESP: Event._Kind.ValueType  # 13
         DISCONNECT: Event._Kind.ValueType  # 14
-        """Also when the socket has ended."""
+        """Also when the socket has ended. For connection 0, the owner ends all."""
+        RESUME: Event._Kind.ValueType  # 16
+        """Like CONNECT, for a connection of an earlier stream. Also its acceptance."""
+        HANDED_OFF: Event._Kind.ValueType  # 17
+        """The stream ends, and no request without a response has taken effect."""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper):
-        """The numbers are MQTT's packet types."""
+        """The numbers up to 14 are MQTT's packet types."""
 
     CREDIT: Event.Kind.ValueType  # 0
     CONNECT: Event.Kind.ValueType  # 1
@@ -140,7 +144,11 @@ class Event(_message.Message):
     PINGREQ: Event.Kind.ValueType  # 12
     PINGRESP: Event.Kind.ValueType  # 13
     DISCONNECT: Event.Kind.ValueType  # 14
-    """Also when the socket has ended."""
+    """Also when the socket has ended. For connection 0, the owner ends all."""
+    RESUME: Event.Kind.ValueType  # 16
+    """Like CONNECT, for a connection of an earlier stream. Also its acceptance."""
+    HANDED_OFF: Event.Kind.ValueType  # 17
+    """The stream ends, and no request without a response has taken effect."""
 
     KIND_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
@@ -155,6 +163,11 @@ class Event(_message.Message):
     CONNECT_FIELD_NUMBER: _builtins.int
     SESSION_PRESENT_FIELD_NUMBER: _builtins.int
     EXPIRY_S_FIELD_NUMBER: _builtins.int
+    REQUEST_FIELD_NUMBER: _builtins.int
+    DELIVERY_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    IS_RESUMABLE_FIELD_NUMBER: _builtins.int
+    MAY_RETURN_FIELD_NUMBER: _builtins.int
     kind: Global___Event.Kind.ValueType
     connection: _builtins.int
     packet_id: _builtins.int
@@ -164,11 +177,20 @@ class Event(_message.Message):
     credit_bytes: _builtins.int
     """What a request or a delivery uses, and a response or CREDIT returns."""
     is_duplicate: _builtins.bool
+    """In a request, an earlier owner may have handled it."""
     identifiers: _builtins.bytes
     """Of the matching subscriptions, in four bytes each."""
     session_present: _builtins.bool
     expiry_s: _builtins.int
     """The session's."""
+    request: _builtins.int
+    """The number of a request in its connection, also in the response."""
+    delivery: _builtins.int
+    """The number of a message with a packet id. For RESUME, the last received."""
+    is_resumable: _builtins.bool
+    """For CONNACK."""
+    may_return: _builtins.bool
+    """For DISCONNECT: the client is not at fault, so its will has to wait."""
     @_builtins.property
     def message(self) -> Global___Message:
         """For CONNECT, the will."""
@@ -177,6 +199,10 @@ class Event(_message.Message):
     def filters(self) -> _containers.RepeatedCompositeFieldContainer[Global___Filter]: ...
     @_builtins.property
     def connect(self) -> Global___Connect: ...
+    @_builtins.property
+    def unacknowledged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For RESUME, the packet ids that the client still has."""
+
     def __init__(
         self,
         *,
@@ -193,10 +219,15 @@ class Event(_message.Message):
         connect: Global___Connect | None = ...,
         session_present: _builtins.bool = ...,
         expiry_s: _builtins.int | None = ...,
+        request: _builtins.int = ...,
+        delivery: _builtins.int = ...,
+        unacknowledged: _abc.Iterable[_builtins.int] | None = ...,
+        is_resumable: _builtins.bool = ...,
+        may_return: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expiry_s", b"_expiry_s", "connect", b"connect", "expiry_s", b"expiry_s", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expiry_s", b"_expiry_s", "connect", b"connect", "connection", b"connection", "credit_bytes", b"credit_bytes", "expiry_s", b"expiry_s", "filters", b"filters", "identifiers", b"identifiers", "is_duplicate", b"is_duplicate", "kind", b"kind", "message", b"message", "packet_id", b"packet_id", "problem", b"problem", "reason", b"reason", "session_present", b"session_present"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expiry_s", b"_expiry_s", "connect", b"connect", "connection", b"connection", "credit_bytes", b"credit_bytes", "delivery", b"delivery", "expiry_s", b"expiry_s", "filters", b"filters", "identifiers", b"identifiers", "is_duplicate", b"is_duplicate", "is_resumable", b"is_resumable", "kind", b"kind", "may_return", b"may_return", "message", b"message", "packet_id", b"packet_id", "problem", b"problem", "reason", b"reason", "request", b"request", "session_present", b"session_present", "unacknowledged", b"unacknowledged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expiry_s: _TypeAlias = _typing.Literal["expiry_s"]  # noqa: Y015
     _WhichOneofArgType__expiry_s: _TypeAlias = _typing.Literal["_expiry_s", b"_expiry_s"]  # noqa: Y015

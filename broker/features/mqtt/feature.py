@@ -90,8 +90,8 @@ class Mqtt(TopicFeature):
 
     @property
     def prevents_moving(self) -> bool:
-        """Connected clients would have to connect again, and their wills would be published."""
-        return bool(self.connections)
+        """While a broker runs an older release, clients would have to connect again."""
+        return self.coordinator is not None and not self.coordinator.is_resumable
 
     @property
     def prevents_deletion(self) -> str:
@@ -116,6 +116,10 @@ class Mqtt(TopicFeature):
     def maintain(self) -> None:
         if self.coordinator is not None:
             self.coordinator.maintain()
+
+    async def hand_off(self) -> None:
+        if self.coordinator is not None:
+            await self.coordinator.hand_off()
 
     def close(self, error: MagnetarError) -> None:
         if self.coordinator is not None:

@@ -51,6 +51,7 @@ class Intake:
         self._written: deque[_Written] = deque()
         self._added, self._has_room = Waiters(), Waiters()
         self._producer: OwnProducer | None = None
+        self._is_stopped = self._is_writing = False
         self._next_sequence_id = self._end_ordinal = self.pending_bytes = 0
 
     def add(self, message: Message, on_done: OnDone) -> None:
@@ -68,9 +69,18 @@ class Intake:
         self._host.publishing.clients.discard(connection)
 
     async def until_room(self) -> None:
-        """Wait until the pending messages are below `MAX_PENDING_BYTES`."""
-        while self.pending_bytes >= MAX_PENDING_BYTES:
+        """Wait until the pending messages are below `MAX_PENDING_BYTES`; after `stop`, forever."""
+        while self.pending_bytes >= MAX_PENDING_BYTES or self._is_stopped:
             await self._has_room.wait()
+
+    def stop(self) -> None:
+        """Write no further batch."""
+        self._is_stopped = True
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether each message that may be in the log has been reported."""
+        return not (self._is_writing or self._written)
 
     def report(self, routed_ordinal: int) -> None:
         """Call `on_done`, in order, for the messages whose batches lie before this ordinal."""
@@ -90,7 +100,7 @@ class Intake:
     async def run(self) -> NoReturn:
         """Write the queued messages until cancelled."""
         while True:
-            while not self._waiting:
+            while not self._waiting or self._is_stopped:
                 await self._added.wait()
             topic_max_bytes = self._host.policies.max_message_size_bytes
             taken, error = take_batch(self._waiting, MAX_BATCH_BYTES, topic_max_bytes), None
@@ -98,10 +108,9 @@ class Intake:
                 await self._store([one.message for one in taken])
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal
-                if (
-                    self._host.closing
-                ):  # clients resend messages, and the next owner publishes wills
+                if self._host.closing:  # the next owner gets the messages again
                     await asyncio.Event().wait()
+            self._is_writing = False
             self._written.append(_Written(self._end_ordinal, taken, error))
             self._on_written()
 
@@ -117,7 +126,9 @@ class Intake:
             await session.ready()
         if session.closed:
             return await self._store(messages)
-        now_ms = self._context.clock.wall_ms()
+        if self._is_stopped:
+            await asyncio.Event().wait()
+        now_ms, self._is_writing = self._context.clock.wall_ms(), True
         batch = encode_messages(messages, session.producer_name, self._next_sequence_id, now_ms)
         self._next_sequence_id += len(messages)
         if error := await producer.store(batch):

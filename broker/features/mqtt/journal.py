@@ -21,14 +21,27 @@ _Outgoing = defaultdict[Send, Events]
 class RemoteConnection:
     """A client's connection at any broker."""
 
-    __slots__ = ("client_id", "id", "max_in_flight", "resend", "send", "session", "unread_bytes")
+    __slots__ = (
+        "client_id",
+        "has_ended",
+        "id",
+        "link",
+        "max_in_flight",
+        "resend",
+        "send",
+        "session",
+        "unread_bytes",
+    )
 
-    def __init__(self, send: Send, number: int, client_id: str) -> None:
+    def __init__(self, send: Send, link: int, number: int, client_id: str) -> None:
         self.send = send
+        self.link = link
         self.id = number
         self.client_id = client_id
         self.session: MqttSession | None = None
         """Set from the acceptance of the connection until its end."""
+        self.has_ended = False
+        """Whether it has ended without having been accepted."""
         self.max_in_flight = self.unread_bytes = 0
         self.resend: dict[int, None] = {}
         """The packet ids in flight that this connection has not been sent yet."""
@@ -48,6 +61,11 @@ class Journal:
         self._at_once = _Outgoing(Events)
         self._waiting: deque[list[_Outgoing]] = deque()
         """The events behind each write. The credit of the connections bounds them."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all committed changes are durable, and all their events were sent."""
+        return not self._waiting
 
     def change(self, change: MqttChange, is_durable: bool = True) -> None:
         """Apply a change in memory now. If it `is_durable`, the next commit also writes it."""

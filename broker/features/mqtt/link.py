@@ -1,7 +1,6 @@
 """Carries the events of this broker's MQTT clients to the owner of their topic, and back.
 
-The connections end with the stream. MQTT's clients then connect again, and repeat what was not
-acknowledged, so the link itself repeats nothing.
+The connections outlive the stream. On the next one, each is resumed, and repeats its requests.
 """
 
 from __future__ import annotations
@@ -9,11 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
+from broker.api.refusal import Refusal
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.features.mqtt.events_pb2 import Event, Events
+from broker.features.mqtt.linked_connection import LinkedConnection, MqttClient, State
+from broker.features.mqtt.reasons import Reason
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
 
@@ -22,37 +24,34 @@ EVENT_BYTES: Final = 16
 MAX_PENDING_BYTES: Final = 32 << 20
 
 
-class MqttClient(Protocol):
-    """A client's connection at this broker, as the link sees it."""
-
-    def received(self, event: Event) -> None:
-        """Handle an event from the topic's owner."""
-
-    def end(self, error: MagnetarError) -> None:
-        """Close the connection, because the stream to the owner has ended."""
-
-    def resume(self) -> None:
-        """Go on reading, because the link has room again."""
-
-
 class MqttLink(Link):
-    """The link that all MQTT clients of one topic share at this broker."""
+    """The link that all MQTT clients of one topic share at this broker.
+
+    Their connections end if it has no owner for `timeout_s`.
+    """
 
     def __init__(
         self,
         context: LinkContext,
         topic: str,
+        timeout_s: float,
         find_owner: Callable[[str], Awaitable[str]],
         on_closed: Callable[[], None],
     ) -> None:
         super().__init__(context, on_closed)
         self._topic = topic
+        self._timeout_s = timeout_s
         self._find_owner = find_owner
-        self._clients: dict[int, MqttClient] = {}
+        self._id = context.random.getrandbits(63) + 1
+        self._connections: dict[int, LinkedConnection] = {}
         self._paused: dict[MqttClient, None] = {}
         self._opened = Waiters()
         self._events = Events()
-        self._last_connection = self._events_bytes = self._pending_bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._was_handed_off = False
+        self._last_connection = self._last_stream = self._events_bytes = 0
+        self._pending_bytes = 0
+        """The size of the events that the owner has not taken, or that wait for an owner."""
 
     async def add(self, client: MqttClient) -> int:
         """Wait for an owner, and return the id for the client's events. CONNECT must be next."""
@@ -61,23 +60,21 @@ class MqttLink(Link):
                 raise self.error
             await self._opened.wait()
         self._last_connection += 1
-        self._clients[self._last_connection] = client
+        self._connections[self._last_connection] = LinkedConnection(client)
         return self._last_connection
 
-    def submit(self, connection: int, event: Event) -> None:
+    def submit(self, number: int, event: Event) -> None:
         """Send an event at the end of this turn of the event loop. DISCONNECT must be the last."""
-        if (client := self._clients.get(connection)) is None:
+        if (connection := self._connections.get(number)) is None or connection.has_ended:
             return
-        if event.kind == Event.DISCONNECT:
-            del self._clients[connection]
-            self._paused.pop(client, None)
-        if not self._events_bytes:
-            asyncio.get_running_loop().call_soon(self._flush)
-        event.connection = connection
-        self._events.events.append(event)
-        self._events_bytes += event.ByteSize() + EVENT_BYTES
-        if self._events_bytes >= REQUEST_BYTES:
-            self._flush()
+        held_bytes = connection.held_bytes
+        if connection.submit(event):
+            self._queue(number, event)
+        else:
+            self._pending_bytes += connection.held_bytes - held_bytes
+        if connection.has_ended:
+            self._paused.pop(connection.client, None)
+            self._remove_if_finished(number, connection)
 
     def has_room(self, client: MqttClient) -> bool:
         """Return whether the client may go on reading. If not, its `resume` is called later."""
@@ -85,47 +82,112 @@ class MqttLink(Link):
             self._paused[client] = None
         return self._pending_bytes < MAX_PENDING_BYTES
 
+    def disconnect_all(self, error: MagnetarError) -> None:
+        """End the connections of all clients."""
+        for connection in [*self._connections.values()]:
+            connection.client.end(error)
+
+    def _queue(self, number: int, event: Event) -> None:
+        if not self.is_open:
+            return
+        if not self._events_bytes:
+            asyncio.get_running_loop().call_soon(self._flush)
+        event.connection = number
+        self._events.events.append(event)
+        self._events_bytes += event.ByteSize() + EVENT_BYTES
+        if self._events_bytes >= REQUEST_BYTES:
+            self._flush()
+
     def _flush(self) -> None:
         events, size_bytes = self._events, self._events_bytes
         self._events, self._events_bytes = Events(), 0
         if size_bytes and self.is_open:
             self._pending_bytes += size_bytes
             request = Request(mqtt_events=events.SerializeToString())
-            self.request(request, partial(self._handled, size_bytes))
+            self.request(request, lambda _response: self._release(size_bytes))
 
-    def _handled(self, size_bytes: int, _response: Response | MagnetarError) -> None:
+    def _release(self, size_bytes: int) -> None:
         self._pending_bytes -= size_bytes
         if self._paused and self._pending_bytes < MAX_PENDING_BYTES // 2:
             paused, self._paused = self._paused, {}
             for client in paused:
                 client.resume()
 
+    def _remove_if_finished(self, number: int, connection: LinkedConnection) -> None:
+        if connection.is_finished and self._connections.pop(number, None) is not None:
+            self._release(connection.held_bytes)
+
     @property
     def is_busy(self) -> bool:
-        return super().is_busy or bool(self._clients or self._opened)
+        return super().is_busy or bool(self._connections or self._opened)
+
+    @property
+    def has_new_clients(self) -> bool:
+        """Whether a client waits for an owner, to send its CONNECT."""
+        return bool(self._opened)
 
     async def find_owner(self, unreachable: str) -> str:
         return await self._find_owner(unreachable)
 
     def opening(self) -> Open:
-        return Open(mqtt_topic=self._topic)
+        self._last_stream += 1
+        return Open(mqtt_topic=self._topic, mqtt_link=self._id, mqtt_stream=self._last_stream)
 
     def opened(self, response: Response) -> None:
+        self._cancel_timer()
+        for number, connection in self._connections.items():
+            if (event := connection.first_event()) is not None:
+                self._queue(number, event)
         self._opened.wake()
 
     def received(self, response: Response) -> None:
+        connections = self._connections
         for event in Events.FromString(response.mqtt_events).events:
-            if (client := self._clients.get(event.connection)) is not None:
-                client.received(event)
+            if (connection := connections.get(number := event.connection)) is None:
+                if event.kind == Event.HANDED_OFF:
+                    self._was_handed_off = True
+                elif event.kind == Event.DISCONNECT and not number:
+                    self._end_all(Refusal(Reason(event.reason), event.problem))
+            elif connection.state is State.SUSPENDED and event.kind == Event.RESUME:
+                held_bytes = connection.held_bytes
+                for one in connection.resumed():
+                    self._queue(number, one)
+                self._release(held_bytes)
+            else:
+                connection.received(event)
+                if connection.has_ended:
+                    self._remove_if_finished(number, connection)
 
     def broken(self, error: MagnetarError) -> None:
-        """End all connections, and drop their pending events."""
-        clients, self._clients, self._paused = self._clients, {}, {}
+        """Suspend the connections, and end those that cannot be resumed."""
+        was_handed_off, self._was_handed_off = self._was_handed_off, False
         self._pending.clear()
-        self._events, self._events_bytes, self._pending_bytes = Events(), 0, 0
-        for client in clients.values():
-            client.end(ConnectionFailed(f"{error}; connect again"))
+        self._events, self._events_bytes = Events(), 0
+        for connection in [*self._connections.values()]:
+            connection.suspend(was_handed_off)
+            if connection.state is State.NOT_RESUMABLE:
+                connection.client.end(ConnectionFailed(f"{error}; connect again"))
+        self._pending_bytes = sum(one.held_bytes for one in self._connections.values())
+        self._release(0)
+        timeout = ConnectionFailed(
+            f"{self._topic} has had no reachable owner for {self._timeout_s:g} s (setting"
+            " mqtt.login_timeout_s); connect again, to another broker if you can"
+        )
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(self._timeout_s, partial(self._end_all, timeout))
 
     def ended(self, error: MagnetarError) -> None:
-        self.broken(error)
+        self._end_all(ConnectionFailed(f"{error}; connect again"))
         self._opened.wake()
+
+    def _end_all(self, error: MagnetarError) -> None:
+        self._cancel_timer()
+        connections, self._connections, self._paused = self._connections, {}, {}
+        self._pending_bytes = 0
+        for connection in connections.values():
+            connection.client.end(error)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None

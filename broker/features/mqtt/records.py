@@ -122,6 +122,44 @@ class TakenBack(NamedTuple):
     """Later messages get later ids, since the client may still acknowledge the old ones."""
 
 
+class Attached(NamedTuple):
+    """The connection that may resume a session, until the session goes offline.
+
+    A new connection numbers the messages in flight from 1, and each later one gets the next number.
+    """
+
+    session: int
+    link: int
+    connection: int
+    was_present: bool
+    last_request: int = 0
+    """The number of the last SUBSCRIBE or UNSUBSCRIBE that has taken effect."""
+
+
+class Numbered(NamedTuple):
+    """In a snapshot, the number of a message in flight. Packet id 0 means the last one sent."""
+
+    session: int
+    packet_id: int
+    delivery: int
+
+
+class QueueCleared(NamedTuple):
+    session: int
+
+
+class KeptQueued(Queued):
+    """A queued message that is stored even with QoS 0, because the topic was about to move."""
+
+    __slots__ = ()
+
+
+class HandedOff(NamedTuple):
+    """As the last change, it says that no message from the routed ordinal on was sent."""
+
+    session: int = 0
+
+
 MqttChange = (
     Opened
     | Ended
@@ -136,6 +174,11 @@ MqttChange = (
     | Retained
     | Skipping
     | TakenBack
+    | Attached
+    | Numbered
+    | QueueCleared
+    | KeptQueued
+    | HandedOff
 )
 """The position of each type here is its stored number, so new types go last."""
 

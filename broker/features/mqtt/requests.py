@@ -7,11 +7,13 @@ from functools import partial
 
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.connection import RevocableSession
+from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.server import LinkServer
 from broker.features.context import RequestContext
 from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.reasons import Reason
 from magnetar.mqtt_filters import covers, is_topic, split_grant_topic
 from magnetar.topic import TopicName
 
@@ -105,13 +107,22 @@ class MqttRequests:
                 partial(self._owner_of, topic),
                 partial(links.__delitem__, topic.full),
             )
-            links[topic.full] = MqttLink(self._link_context, topic.full, find_owner, forget)
+            timeout_s = self._context.settings.mqtt.login_timeout_s
+            links[topic.full] = MqttLink(
+                self._link_context, topic.full, timeout_s, find_owner, forget
+            )
         return links[topic.full]
+
+    def draining(self) -> None:
+        """Tell the connected clients to connect again, because this broker is being drained."""
+        error = Refusal(Reason.USE_ANOTHER_SERVER, "the broker is draining; use another one")
+        for link in [*self.links.values()]:
+            link.disconnect_all(error)
 
     async def _owner_of(self, topic: TopicName, unreachable: str) -> str:
         """Only a connecting client creates the topic, so that a deleted one stays deleted."""
         link = self.links[topic.full]
-        create = link.is_busy and (await self._resolver.resolve(topic)).auto_create_topics
+        create = link.has_new_clients and (await self._resolver.resolve(topic)).auto_create_topics
         return await self._server.owner_of(topic, unreachable, create=create)
 
 

@@ -62,6 +62,8 @@ class Routing:
     ) -> None:
         self._name = host.name
         self._fetcher = host.open_fetcher()
+        self._loaded_ordinal = 0 if store.was_handed_off else host.log.end_ordinal
+        """The previous owner may have sent earlier messages. With QoS 0, none is sent twice."""
         self._store = store
         self._limits = context.limits
         self._level = context.level
@@ -142,7 +144,7 @@ class Routing:
             if session.lagging_from is not None:
                 if not queued.qos:
                     self._note_skipping(session, found.ordinal, not is_owed)
-            elif not is_owed:
+            elif not is_owed or (not queued.qos and found.ordinal < self._loaded_ordinal):
                 continue
             elif self._is_full(session):
                 lagging = Lagging(session.id, True, found.ordinal)

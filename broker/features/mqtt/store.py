@@ -10,11 +10,16 @@ from typing import Final
 
 from broker.features.mqtt.records import (
     Acknowledged,
+    Attached,
     Ended,
+    HandedOff,
+    KeptQueued,
     Lagging,
     MqttChange,
     MqttChanged,
+    Numbered,
     Opened,
+    QueueCleared,
     Queued,
     Received,
     Released,
@@ -43,10 +48,13 @@ class MqttSession:
     """The stored state of one client id, or of one shared subscription."""
 
     __slots__ = (
+        "attached",
         "checked_filters",
+        "deliveries",
         "id",
         "in_flight",
         "lagging_from",
+        "last_delivery",
         "last_packet_id",
         "opened",
         "queue",
@@ -71,8 +79,11 @@ class MqttSession:
         self.received: set[int] = set()
         self.lagging_from: int | None = None
         self.skipped: Skipped = ()
-        self.last_packet_id = 0
         self.was_taken_from = False
+        self.attached: Attached | None = None
+        self.deliveries: dict[int, int] = {}
+        """The number of each message in flight, by packet id; see `Attached`."""
+        self.last_packet_id = self.last_delivery = 0
 
     @property
     def is_persistent(self) -> bool:
@@ -81,7 +92,7 @@ class MqttSession:
     @property
     def is_durable(self) -> bool:
         """Whether the next owner must know its subscriptions and its messages."""
-        return self.is_persistent
+        return self.attached is not None or self.opened.expiry_s > 0
 
     @property
     def share(self) -> str:
@@ -102,7 +113,9 @@ class MqttSession:
         """Return whether the next owner must know a message, if only to give it to its group."""
         if queued is None:
             return self.is_durable
-        return queued.qos > 0 and (self.is_durable or queued.group > 0)
+        if not queued.qos:
+            return isinstance(queued, KeptQueued)
+        return self.is_durable or queued.group > 0
 
     def snapshot(self) -> Iterator[MqttChange]:
         yield self.opened
@@ -112,6 +125,10 @@ class MqttSession:
                     (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
                 )
         yield from filter(self.keeps, self.queue)
+        if self.attached is not None:
+            yield self.attached
+            yield from (Numbered(self.id, one, self.deliveries[one]) for one in self.in_flight)
+            yield Numbered(self.id, 0, self.last_delivery)
         if not self.is_durable:
             return
         yield from self.subscriptions.values()
@@ -121,6 +138,17 @@ class MqttSession:
         yield from (Skipping(self.id, one) for one in self.skipped)
         if self.was_taken_from:
             yield TakenBack(self.id, 0, self.last_packet_id)
+
+    def is_attached_to(self, link: int, connection: int) -> bool:
+        """Return whether this connection of a broker's link may resume the session."""
+        attached = self.attached
+        return attached is not None and (attached.link, attached.connection) == (link, connection)
+
+    def attach(self, change: Attached) -> None:
+        if not self.is_attached_to(change.link, change.connection):
+            self.deliveries = {one: number for number, one in enumerate(self.in_flight, 1)}
+            self.last_delivery = len(self.in_flight)
+        self.attached = change
 
 
 def retained_size(topic: str, message_bytes: int) -> int:
@@ -159,6 +187,7 @@ class MqttStore:
         """By a shared subscription's session id, the offline sessions that have its messages."""
         self.newly_stranded: dict[int, None] = {}
         """The keys of `stranded` that delivery has not looked at yet."""
+        self.was_handed_off = False
         self._parts: list[bytes] = []
 
     def is_offline(self, session: MqttSession) -> bool:
@@ -174,8 +203,10 @@ class MqttStore:
         self._parts.append(record.data)
         if record.is_last:
             data, self._parts = b"".join(self._parts), []
+            change = None
             for change in changes_in(data):
                 self.apply(change)
+            self.was_handed_off = isinstance(change, HandedOff)
             self.routed_ordinal = self.durable_ordinal = record.routed_ordinal
 
     def snapshot(self) -> list[MqttChanged]:
@@ -207,8 +238,11 @@ class MqttStore:
                 if change.packet_id:
                     session.in_flight[change.packet_id] = queued
                     session.last_packet_id = change.packet_id
+                    session.last_delivery += 1
+                    session.deliveries[change.packet_id] = session.last_delivery
             case Acknowledged():
                 session.in_flight.pop(change.packet_id, None)
+                session.deliveries.pop(change.packet_id, None)
             case Released():
                 session.in_flight[change.packet_id] = None
             case Received():
@@ -217,6 +251,17 @@ class MqttStore:
             case Opened():
                 session.opened = change
                 self._update_stranded(session, change.offline_ms != 0)
+                if change.offline_ms:
+                    session.attached = None
+            case Attached():
+                session.attach(change)
+            case Numbered(packet_id=0):
+                session.last_delivery = change.delivery
+            case Numbered():
+                session.deliveries[change.packet_id] = change.delivery
+            case QueueCleared():
+                self.queued_messages -= len(session.queue)
+                session.queue.clear()
             case Subscribed():
                 self._subscribe(session, change)
             case Unsubscribed():
@@ -264,7 +309,7 @@ class MqttStore:
             del member.in_flight[packet_id]
         taken = [*sent.values(), *(one for one in member.queue if one.group == group.id)]
         member.queue = deque(one for one in member.queue if one.group != group.id)
-        group.queue.extendleft(Queued(group.id, x.ordinal, x.qos, x.retain) for x in taken[::-1])
+        group.queue.extendleft(type(x)(group.id, x.ordinal, x.qos, x.retain) for x in taken[::-1])
         self.queued_messages += len(sent)
         self._set_stranded(member, group.id, False)
 

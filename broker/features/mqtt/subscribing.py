@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from broker.features.mqtt.context import MqttContext
@@ -40,8 +41,14 @@ class Subscribing:
             connection,
             kind=Event.SUBACK if is_adding else Event.UNSUBACK,
             packet_id=request.packet_id,
+            request=request.request,
             credit_bytes=request.credit_bytes,
         )
+        if (attached := session.attached) is not None:
+            if request.request <= attached.last_request:  # an earlier owner has handled it (T6)
+                response.filters.extend(_earlier_results(session, request))
+                return
+            self._journal.change(attached._replace(last_request=request.request))
         for one in request.filters:
             is_new = one.filter not in session.subscriptions
             reason = one.reason or (self._add if is_adding else self._remove)(session, one)
@@ -117,3 +124,13 @@ class Subscribing:
         retained = self._store.retained_by_ordinal.values()
         for one in [one for one in retained if 0 < one.expires_ms <= now_ms]:
             self._journal.change(Retained(one.topic))
+
+
+def _earlier_results(session: MqttSession, request: Event) -> Iterator[Filter]:
+    for one in request.filters:
+        if one.reason or request.kind == Event.UNSUBSCRIBE:
+            yield Filter(reason=one.reason)
+        else:
+            yield Filter(
+                reason=one.qos if one.filter in session.subscriptions else Reason.QUOTA_EXCEEDED
+            )

@@ -45,6 +45,8 @@ CREDIT_STEP_BYTES: Final = 64 << 10
 MAX_UNREAD_BYTES: Final = MAX_MESSAGE_SIZE_BYTES + (8 << 20)
 KEEP_ALIVE_FACTOR: Final = 1.5
 CLOSE_TIMEOUT_S: Final = 3.0
+SLOW_LOGIN_S: Final = 0.5
+_MAY_RETURN: Final = (Reason.SERVER_SHUTTING_DOWN, Reason.USE_ANOTHER_SERVER)
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
@@ -70,6 +72,7 @@ class MqttConnection(asyncio.Protocol):
         self._number = self._pending_bytes = self._taken_bytes = 0
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
+        self._is_login_slow = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the time limit for the login."""
@@ -111,7 +114,7 @@ class MqttConnection(asyncio.Protocol):
             self._send(Event(kind=Event.DISCONNECT, reason=reason, problem=str(error)))
         elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
             self._send(Event(kind=Event.CONNACK, reason=reason, problem=str(error)))
-        self._leave(Event(kind=Event.DISCONNECT, reason=reason))
+        self._leave(Event(kind=Event.DISCONNECT, reason=reason, may_return=reason in _MAY_RETURN))
 
     def _leave(self, disconnect: Event) -> None:
         if self.closed:
@@ -178,7 +181,7 @@ class MqttConnection(asyncio.Protocol):
     def resume(self) -> None:
         """Pause or resume reading, according to the credit."""
         must_wait = (
-            self._logging_in is not None
+            (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))
             or self._pending_bytes >= MAX_PENDING_BYTES
             or (self._link is not None and not self._link.has_room(self))
         )
@@ -206,6 +209,7 @@ class MqttConnection(asyncio.Protocol):
                 raise InvalidFrame("the first packet is not CONNECT")
             login = self._codec.decode_connect(body)
             self._logging_in = asyncio.create_task(self._log_in(login), name="MQTT login")
+            self._ping_timer = self._loop.call_later(SLOW_LOGIN_S, self._watch_for_end)
             return
         event = self._codec.decode(first_byte, body)
         if (kind := event.kind) == Event.PINGREQ:
@@ -246,6 +250,11 @@ class MqttConnection(asyncio.Protocol):
                 one.reason = Reason.NOT_AUTHORIZED
 
     # --- logging in
+
+    def _watch_for_end(self) -> None:
+        """Read again, or an abandoned CONNECT could take over its client's next connection."""
+        self._ping_timer, self._is_login_slow = None, True
+        self.resume()
 
     async def _log_in(self, login: Login) -> None:
         broker, connect = self._broker, login.event.connect
@@ -292,6 +301,9 @@ class MqttConnection(asyncio.Protocol):
         self._outgoing.write(self._codec.encode(event, self._connack))
         self._is_accepted, self._logging_in, self._connack = True, None, {}
         self._timer.cancel()
+        if self._ping_timer is not None:
+            self._ping_timer.cancel()
+            self._ping_timer = None
         self._handle_packets()
         if self._silence_s and not self.closed:
             self._check_keep_alive()

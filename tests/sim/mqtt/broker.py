@@ -9,6 +9,7 @@ from dataclasses import replace
 from broker.protocols.mqtt.connection import MqttConnection
 from broker.service.context import BrokerContext
 from magnetar.runtime.network import Address
+from tests.sim.mqtt.history import MqttHistory
 from tests.sim.network import Side
 from tests.sim.pulsar.broker import Transport
 from tests.sim.queues.broker import LinkedBroker
@@ -19,8 +20,9 @@ MQTT_PORT = 1883
 class PausingTransport(Transport):
     """It holds back what arrives while reading is paused, the end of the stream included."""
 
-    def __init__(self, link: Side, connection: MqttConnection) -> None:
+    def __init__(self, link: Side, connection: MqttConnection, history: MqttHistory) -> None:
         super().__init__(link)
+        self._history = history
         self._connection = connection
         self._arrived: deque[bytes | None] = deque()
         self._is_paused = False
@@ -40,6 +42,8 @@ class PausingTransport(Transport):
         connection = self._connection
         while self._arrived and (connection.closed or not self._is_paused):
             data = self._arrived.popleft()
+            if not (data or connection.closed):
+                self._history.lost_sockets.add(self._link.link)
             connection.data_received(data) if data else connection.connection_lost(None)
 
 
@@ -54,5 +58,5 @@ class MqttBroker(LinkedBroker):
 
     def _accept_device(self, link: Side):
         connection = MqttConnection(self.broker, set())
-        connection.connection_made(transport := PausingTransport(link, connection))
+        connection.connection_made(transport := PausingTransport(link, connection, self.world.mqtt))
         return transport.arrive, transport.arrive

@@ -9,11 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.reasons import Reason
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Raw, Will, packet
 from tests.sim.mqtt.broker import MQTT_PORT
-from tests.sim.mqtt.history import EXACT, WILLS, Fate
+from tests.sim.mqtt.history import EXACT, RECONNECT_TIMEOUT_S, WILLS, Fate
 from tests.sim.network import SimNetwork
 from tests.sim.processes import Process
 from tests.sim.pulsar.broker import Transport
@@ -25,6 +26,10 @@ _LOST = (Closed, ConnectionFailed, TimeoutError)
 
 
 class Socket(Transport):
+    @property
+    def connection(self) -> object:
+        return self._link.link
+
     @property
     def was_closed_by_peer(self) -> bool:
         """False if the link broke instead, so that what was sent last may be lost."""
@@ -110,6 +115,10 @@ class Publisher(Device):
     def _publish_some(self, raw: Raw) -> None:
         if not self.world.is_subscribed or self.world.enough_published():
             return
+        if self.random.random() < 0.5:
+            topic = f"data/{self.name}/0"
+            raw.start_publishing(topic, b"%d" % self._sent[topic], 0)
+            self._sent[topic] += 1
         free = [one for one in PACKET_IDS if one not in self.in_flight]
         for packet_id in free[: self.random.randint(1, 4)]:
             qos, retain = self.random.choice((1, 2, 2)), self.random.random() < 0.2
@@ -177,11 +186,12 @@ class Subscriber(Device):
     def _handle(self, raw: Raw) -> None:
         while raw.messages:
             one = raw.messages.popleft()
-            if one.qos == 1 or one.packet_id not in self._unreleased:
+            if one.qos < 2 or one.packet_id not in self._unreleased:
                 self.history.delivered(self._receiver, one.topic, int(one.payload))
             if one.qos == 2:
                 self._unreleased.add(one.packet_id)
-            raw.send(Event.PUBACK if one.qos == 1 else Event.PUBREC, one.packet_id)
+            if one.qos:
+                raw.send(Event.PUBACK if one.qos == 1 else Event.PUBREC, one.packet_id)
         while raw.responses:
             (_, packet_id), _ = raw.responses.popitem()
             self._unreleased.discard(packet_id)
@@ -211,7 +221,7 @@ class Visitor(Device):
 class Mortal(Device):
     """Connects with a will. Then it says goodbye, vanishes, or is taken over."""
 
-    _client_id = ""
+    _client_id, _last_will = "", 0
 
     async def visit(self, broker: str) -> None:
         if self.world.healed or not self.world.is_subscribed:
@@ -237,9 +247,75 @@ class Mortal(Device):
         wills = self.history.wills
         number, delay_s = len(wills), self.random.choice((0, 0, 0, 1))
         wills.append(Fate.UNKNOWN)
+        if self._client_id:
+            wills[self._last_will] = Fate.UNKNOWN  # it may count as having returned
         client_id, self._client_id = self._client_id or f"{self.name}-{number}", ""
         will = Will(WILLS, b"%d" % number, delay_s, qos=2)
         options = self.random.choice(({}, PERSISTENT))
         async with self.connected(broker, client_id, will=will, **options) as raw:
-            wills[number], self._client_id = Fate.PUBLISHED, "" if delay_s else client_id
+            wills[number], self._last_will = Fate.PUBLISHED, number
+            self._client_id = "" if delay_s or self.random.random() < 0.3 else client_id
             yield raw, number
+
+
+class Resident(Device):
+    """Has a clean session with a will, and stays until its broker ends the connection.
+
+    It checks what each connection gets: no gap, no repeat with QoS 2, and no packet id in use.
+    """
+
+    def __init__(self, world, name: str) -> None:
+        super().__init__(world, name)
+        self._last_will: int | None = None
+        self._left_s = 0.0
+
+    async def visit(self, broker: str) -> None:
+        history, now_s = self.history, self.world.loop.time
+        process = next(one for one in self.world.brokers if one.name == broker)
+        number, life = len(history.wills), process.life
+        history.wills.append(Fate.UNKNOWN)
+        options = {"will": Will(WILLS, b"%d" % number, qos=2), "receive_maximum": 5}
+        async with self.connected(broker, self.name, **options) as raw:
+            if self._last_will is not None and now_s() - self._left_s > RECONNECT_TIMEOUT_S / 2:
+                history.wills[self._last_will] = Fate.UNKNOWN
+            history.wills[number], self._last_will = Fate.RETURNED, number
+            history.will_sockets[number] = raw.writer.connection
+            try:
+                await self._read_all(raw)
+            except Closed as error:
+                is_same = process.life == life and not process.wants_to_stop
+                if error.reason == Reason.SERVER_SHUTTING_DOWN and is_same:
+                    history.violations.append(f"T6 {broker} has disconnected {self.name}: {error}")
+                raise
+            finally:
+                self._left_s = now_s()
+
+    async def _read_all(self, raw: Raw) -> None:
+        last: dict[str, int] = {}
+        in_use: set[int] = set()
+        await raw.subscribe("data/#", qos=2)
+        while True:
+            while raw.messages:
+                one = raw.messages.popleft()
+                if one.packet_id in in_use:
+                    self.history.violations.append(f"T6 {self.name} got {one} while in flight")
+                if not one.retain:
+                    self._check_order(one.topic, int(one.payload), last)
+                if one.qos == 2:
+                    in_use.add(one.packet_id)
+                if one.qos:
+                    await self.pause(self.random.choice((0.0, 0.0, 0.05)))
+                    raw.send(Event.PUBACK if one.qos == 1 else Event.PUBREC, one.packet_id)
+            while raw.responses:
+                (kind, packet_id), _ = raw.responses.popitem()
+                if kind == Event.PUBREL:
+                    in_use.discard(packet_id)
+                    raw.send(Event.PUBCOMP, packet_id)
+            await raw.read()
+
+    def _check_order(self, topic: str, number: int, last: dict[str, int]) -> None:
+        before, qos = last.get(topic, number - 1), int(topic[-1])
+        is_gap = qos == 2 and number > before + 1
+        if is_gap or (qos != 1 and number <= before):
+            self.history.violations.append(f"T6 {self.name} got {number} of {topic} after {before}")
+        last[topic] = max(before, number)

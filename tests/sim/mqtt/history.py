@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from enum import Enum, auto
 
 WILLS = "wills"
+RECONNECT_TIMEOUT_S = 15.0
+"""It outlasts the faults, so that a connection at a surviving broker has no reason to end."""
 ALONE = ("s0", "s1")
 """The subscribers with a subscription of their own."""
 EXACT, MIXED = "exact", "mixed"
@@ -19,6 +21,8 @@ class Fate(Enum):
     UNKNOWN = auto()
     PUBLISHED = auto()
     DISCARDED = auto()
+    RETURNED = auto()
+    """Its client is still connected, or has returned in time."""
 
 
 class MqttHistory:
@@ -29,6 +33,10 @@ class MqttHistory:
         self.retained: dict[str, int] = {}
         """The last acknowledged retained message of each topic."""
         self.wills: list[Fate] = []
+        self.lost_sockets: set[object] = set()
+        """The connections that a broker has seen end without a goodbye."""
+        self.will_sockets: dict[int, object] = {}
+        """For a will that is to be discarded unless its connection is lost, that connection."""
         self.violations: list[str] = []
         self._received: dict[tuple[str, str], dict[int, None]] = defaultdict(dict)
 
@@ -41,9 +49,16 @@ class MqttHistory:
         if number in received:
             if topic == WILLS:
                 self.violations.append(f"T5 {receiver} got will {number} twice")
+            elif topic.endswith("/0"):
+                self.violations.append(f"T6 {receiver} got {number} of {topic} twice")
             elif topic.endswith("/2") and receiver != MIXED:
                 self.violations.append(f"T2 {receiver} got {number} of {topic} twice")
-        elif receiver in ALONE and topic != WILLS and number != len(received):
+        elif (
+            receiver in ALONE
+            and topic != WILLS
+            and not topic.endswith("/0")
+            and number != len(received)
+        ):
             self.violations.append(f"T1 {receiver} got {number} of {topic}, not {len(received)}")
         received[number] = None
 
@@ -62,3 +77,7 @@ class MqttHistory:
         for number in self._received[ALONE[0], WILLS]:
             if self.wills[number] is Fate.DISCARDED:
                 self.violations.append(f"T5 will {number} was published after a goodbye")
+            elif self.wills[number] is Fate.RETURNED and (
+                self.will_sockets[number] not in self.lost_sockets
+            ):
+                self.violations.append(f"T7 will {number} was published for a client that stayed")

@@ -11,8 +11,8 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults
 from tests.sim.config import PlannedFault
 from tests.sim.mqtt.broker import MqttBroker
-from tests.sim.mqtt.clients import Mortal, Publisher, Subscriber, Visitor
-from tests.sim.mqtt.history import ALONE, EXACT, MIXED, WILLS, MqttHistory
+from tests.sim.mqtt.clients import Mortal, Publisher, Resident, Subscriber, Visitor
+from tests.sim.mqtt.history import ALONE, EXACT, MIXED, RECONNECT_TIMEOUT_S, WILLS, MqttHistory
 from tests.sim.queues.world import LONG_FAULTS, SHORT_FAULTS, until_none
 from tests.sim.resize.world import Unwatched
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
@@ -48,7 +48,7 @@ class MqttWorld(ClusterWorld):
         self.group_stalls = chance.random() < 0.3
         """Whether `exact` withholds PUBCOMP until the heal, and so lags with an empty queue."""
         queued = 1 if self.group_stalls else chance.choice((1, 4, 20))
-        self.limits = MqttLimits(queued_per_session=queued)
+        self.limits = MqttLimits(reconnect_timeout_s=RECONNECT_TIMEOUT_S, queued_per_session=queued)
         self.watch, self.mqtt = Unwatched(), MqttHistory()
         self.broker_processes = [MqttBroker(self, f"b{n}") for n in range(3)]
         self.brokers = [*self.broker_processes]
@@ -62,6 +62,7 @@ class MqttWorld(ClusterWorld):
         self.visitor = Visitor(self, "visitor")
         mortals = [Mortal(self, f"m{n}") for n in range(2)]
         self.clients = [*self.publishers, *self.subscribers, self.visitor, *mortals]
+        self.clients += [Resident(self, f"r{n}") for n in range(2)]
 
     @property
     def is_subscribed(self) -> bool:

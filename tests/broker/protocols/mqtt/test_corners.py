@@ -128,9 +128,9 @@ async def test_the_next_owner_gives_back_what_a_clean_member_held(cluster, how):
     await leaving.sync()
 
     await cluster.reload(how)
+    leaving.drop()
 
     staying = await cluster.client("staying", **PERSISTENT)
-    await staying.publish("a", b"end")
     assert await staying.payloads() == [b"held"]
 
 

@@ -13,7 +13,7 @@ from broker.settings import MqttLimits
 from magnetar import InitialPosition
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.fuzz import fuzz
-from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will
+from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
 
 HOW = pytest.mark.parametrize("how", ["abandon", "unload", "snapshot"])
 WAIT_MS = 60_000
@@ -42,7 +42,6 @@ async def test_sessions_and_retained_messages_outlive_their_owner(cluster, how):
 
     await cluster.reload(how)
 
-    assert await publisher.closed() == 0x8B
     second = await cluster.client("s", **PERSISTENT)
     await second.response(Event.PUBREL, released)
     assert await second.receive() == [sent._replace(is_duplicate=True)]
@@ -92,32 +91,6 @@ async def test_a_new_connection_waits_for_the_messages_of_the_old_one(cluster):
     await second.publish("a", b"1", qos=2, packet_id=1, duplicate=True)
     await second.publish("a", b"2")
     assert await watcher.payloads(2) == [b"1", b"2"]
-
-
-@HOW
-async def test_the_next_owner_publishes_each_will_once(cluster, how):
-    await offline(cluster, "watcher", "wills")
-    await cluster.client("a", will=Will("wills", b"a"))
-    await cluster.client("b", will=Will("wills", b"delayed", 600), **PERSISTENT)
-
-    await cluster.reload(how)
-    await (await cluster.client("a")).sync()
-    await cluster.reload(how)
-
-    watcher = await cluster.client("watcher", **PERSISTENT)
-    await watcher.publish("wills", b"end")
-    assert await watcher.payloads(2) == [b"a", b"end"]
-
-
-async def test_the_wills_of_a_dead_broker_are_published(cluster):
-    watcher, other = await cluster.client(), await cluster.add()
-    await watcher.subscribe("wills")
-    await cluster.client("a", other, will=Will("wills", b"a"))
-
-    await other.abort()
-    other.stop = lambda: asyncio.sleep(0)
-
-    assert await watcher.payloads() == [b"a"]
 
 
 @pytest.mark.parametrize("topic_filter", ["a", "$share/g/a"])

@@ -38,10 +38,9 @@ async def test_sessions_appear_in_stats_doctor_console_and_metrics(cluster, publ
     assert "&lt;late&gt;" in page and "magnetar_broker_mqtt_queued_messages 2" in metrics
 
 
-async def test_sessions_keep_their_topic_from_a_deletion_and_from_the_balancer(cluster, publisher):
-    assert not _moves_without_loss(cluster.topic)
+async def test_sessions_keep_their_topic_from_a_deletion_but_not_the_balancer(cluster, publisher):
+    assert _moves_without_loss(cluster.topic)
     await publisher.disconnect()
-    await eventually(lambda: _moves_without_loss(cluster.topic))
     await cluster.reload("unload")
 
     with pytest.raises(ResourceInUse, match="1 MQTT sessions"):
