@@ -30,8 +30,7 @@ WAIT_S = 240
 class Fleet:
     def __init__(self, cluster: ProcessCluster) -> None:
         self.addresses = {name: Address(LOOPBACK, x) for name, x in cluster.mqtt_ports.items()}
-        self.stops = dict.fromkeys(self.addresses, 0)
-        """How often each broker was stopped or has come back. It is odd while one is down."""
+        self.stopped: set[str] = set()
         self.is_publishing = True
         self.needless_ends: list[str] = []
         self.disconnections = 0
@@ -58,7 +57,7 @@ class Device:
         fleet, will = self._fleet, Will(f"wills/{self.name}", b"0", qos=2)
         while self.returns:
             broker = self._random.choice([*fleet.addresses])
-            stops, problem = fleet.stops[broker], None
+            problem = None
             try:
                 address, options = fleet.addresses[broker], self._options
                 async with connected(address, self.name, will=will, **options) as raw:
@@ -68,7 +67,7 @@ class Device:
                 problem = error
             if self.broker:
                 fleet.disconnections += 1
-                if stops == fleet.stops[broker] and stops % 2 == 0:
+                if broker not in fleet.stopped:
                     fleet.needless_ends.append(f"{self.name} at {broker}: {problem}")
             self.broker = ""
             await asyncio.sleep(self._random.uniform(0.0, 0.5))
@@ -171,16 +170,16 @@ async def test_no_message_is_lost_and_only_lost_devices_have_their_wills_publish
         tasks += [asyncio.create_task(one.run()) for one in devices]
         await all_have_published()
         for name in cluster.broker_names:
-            fleet.stops[name] += 1
+            fleet.stopped.add(name)
             await asyncio.to_thread(cluster.restart, name)
-            fleet.stops[name] += 1
+            fleet.stopped.remove(name)
             await all_have_published()
         in_restarts = fleet.disconnections
         owner = await owner_of(cluster)
         lost = [one for one in devices if one.broker == owner][:LOST_DEVICES]
         for one in lost:
             one.returns = False
-        fleet.stops[owner] += 1
+        fleet.stopped.add(owner)
         cluster.kill(owner)
         await all_have_published()
 

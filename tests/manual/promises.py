@@ -40,6 +40,13 @@ PROMISES: dict[str, dict[str, str]] = {
         "gets each message with QoS 2 exactly once": (
             "chaos/mqtt_clients::nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published"
         ),
+        "nothing is lost or repeated": (
+            "broker/protocols/mqtt/resuming::a_planned_move_loses_and_repeats_nothing"
+        ),
+        "its will is not published": (
+            "broker/protocols/mqtt/resuming::"
+            "only_a_client_that_does_not_return_has_its_will_published"
+        ),
     },
     "cookbook/rocketmq_clients.md": {
         "A half message is never rolled back for lack of a response": (

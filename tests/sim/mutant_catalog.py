@@ -1706,6 +1706,66 @@ CATALOG: tuple[Mutant, ...] = (
         workload="mqtt",
     ),
     _mutant(
+        "mqtt_clean_session_only_in_memory",
+        "T6: the next owner does not know the subscriptions and messages of a clean session",
+        (
+            "broker/features/mqtt/store.py",
+            "return self.attached is not None or self.opened.expiry_s > 0",
+            "return self.opened.expiry_s > 0",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_resume_acknowledges_unsent",
+        "T6: a message in flight counts as acknowledged although it has not reached its broker",
+        (
+            "broker/features/mqtt/delivery.py",
+            "elif session.deliveries[packet_id] <= request.delivery:",
+            "else:",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_resume_sends_again",
+        "T6: a resumed connection is sent the messages that it already has",
+        (
+            "broker/features/mqtt/delivery.py",
+            "        for packet_id in [*session.in_flight]:\n",
+            "        for packet_id in ():\n",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_resume_repeats_qos_0",
+        "T6: a publish with QoS 0 is repeated although the previous owner may have stored it",
+        (
+            "broker/features/mqtt/linked_connection.py",
+            "return not event.message.qos or (",
+            "return (",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_new_owner_publishes_wills",
+        "T7: a new owner takes the sessions that were connected for offline",
+        (
+            "broker/features/mqtt/clients.py",
+            "            else:\n                self._suspend(session)\n",
+            "            else:\n                self._not_returned(session, 0)\n",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_return_keeps_will",
+        "T7: the will of a client that returns in time is published",
+        (
+            "broker/features/mqtt/clients.py",
+            'self._set_offline(session, session.opened._replace(will=b""))',
+            "self._set_offline(session, session.opened)",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
         "mqtt_goodbye_keeps_will",
         "T5: a DISCONNECT does not discard the will",
         ("broker/features/mqtt/clients.py", 'opened = opened._replace(will=b"")', "pass"),

@@ -130,15 +130,27 @@ async def reset_device(world: World, target: tuple[Site, str]) -> None:
 
 @step(3, _with_devices)
 async def lose_connection(world: World, site: Site) -> None:
-    """Restart a broker or unload the topic under a connection. Its will is published once."""
-    name = world.random.choice(DEVICES)
+    """Restart a broker or unload the topic under a connection with a clean session and a will.
+
+    The connection goes on unless its own broker stops. A client that returns has no will published.
+    """
+    name, address = world.random.choice(DEVICES), world.random.choice(site.mqtt_addresses)
     will = Will(f"{name}/in", b"%d" % world.new_number(), retain=world.chance(0.5), qos=2)
-    async with _connected(world, site, "sensor", will=will):
-        await (
-            restart_broker(world, site) if world.chance(0.6) else site.admin.topics.unload(TOPIC)
-        )
+    restarts = world.chance(0.6)
+    async with connected(address, "sensor", will=will, **_login("root")) as client:
+        await client.subscribe("sensor/echo", qos=2)
+        await client.publish("sensor/echo", b"before", qos=2)
+        await (restart_broker(world, site) if restarts else site.admin.topics.unload(TOPIC))
+        try:
+            await client.publish("sensor/echo", b"after", qos=2)
+            found = await client.payloads(2)
+            require(found == [b"before", b"after"], LOST, f"the sensor got {found}")
+            await client.disconnect(Reason.DISCONNECT_WITH_WILL)
+            world.fleets[site].published(name, will.payload, will.retain)
+        except Closed as error:
+            require(restarts, MANUAL, f"unloading the topic has ended a connection: {error}")
     async with _client(world, site, "sensor"):
-        world.fleets[site].published(name, will.payload, will.retain)
+        pass
 
 
 @step(1.5, _devices)
