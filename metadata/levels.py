@@ -117,6 +117,8 @@ NAMESPACE_DESCRIPTIONS: Final = 13
 """The format version from which namespaces store a description and tags."""
 MQTT_FLEETS: Final = 13
 """The format version that adds what MQTT's connections need to outlive their topic's owner."""
+MQTT_EXCHANGE: Final = 13
+"""The format version from which a namespace can join MQTT to the exchange `amq.topic`."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

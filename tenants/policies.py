@@ -518,6 +518,12 @@ class TopicPolicies:
     priority_dispatch: bool = _setting(
         False, "Whether shared subscriptions deliver the messages of a higher `priority` first."
     )
+    mqtt_joins_amq_topic: bool = _setting(
+        False,
+        "Whether the MQTT clients of the topic `mqtt` and the exchange `amq.topic` get each other's"
+        " messages, as with RabbitMQ's MQTT plug-in.",
+        narrowest=Level.NAMESPACE,
+    )
     kafka_delay_headers: bool = _setting(
         False,
         "Whether the headers `magnetar.deliver_at_ms` and `magnetar.delay_ms` delay the records of"

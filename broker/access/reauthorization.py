@@ -31,6 +31,7 @@ class _Authorization(NamedTuple):
     operation: str
     resource: Resource
     session: RevocableSession
+    only_denials: bool
 
 
 class Ending:
@@ -70,13 +71,22 @@ class Reauthorizer:
         access.on_change(self._mark_changed)
 
     def add(
-        self, principal: Principal, operation: str, resource: Resource, session: RevocableSession
+        self,
+        principal: Principal,
+        operation: str,
+        resource: Resource,
+        session: RevocableSession,
+        *,
+        only_denials: bool = False,
     ) -> None:
-        """Track an authorized session until it is closed. It also ends with its connection."""
+        """Track an authorized session until it is closed. It also ends with its connection.
+
+        With `only_denials`, it needs no permission, and ends when an ACL denies the operation.
+        """
         if principal.connection is not None:
             principal.connection.add_session(resource.tenant, session)
         if self._access.on and not principal.is_broker:
-            self._new.append(_Authorization(principal, operation, resource, session))
+            self._new.append(_Authorization(principal, operation, resource, session, only_denials))
             if principal.login is not None:
                 principal.login.on_end.append(session.end)
                 principal.login.on_renewed = self._note_end
@@ -173,8 +183,9 @@ class Reauthorizer:
 
     async def _check(self, one: _Authorization) -> None:
         checked = one.principal.current
+        check = self._access.check_not_denied if one.only_denials else self._access.check
         try:
-            await self._access.check(checked, one.operation, one.resource)
+            await check(checked, one.operation, one.resource)
         except NotPermitted as error:
             one.session.end(error)
         except Unauthorized as error:

@@ -7,4 +7,5 @@ topic's owner, and the `records` that it stores in the topic's state ledger.
 - `groups`: consumer groups and their committed offsets.
 - `queues`: exchanges, queues and bindings.
 - `mqtt`: MQTT's sessions, subscriptions and retained messages.
+- `mqtt_exchange`: joins these sessions to the exchange `amq.topic`.
 """

@@ -49,6 +49,8 @@ from broker.features.mqtt.context import MqttContext, MqttCounters
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.link_acceptor import accept_mqtt_link
 from broker.features.mqtt.requests import MqttRequests
+from broker.features.mqtt_exchange.exchange_session import accept_exchange_link
+from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.features.queues.context import QueueContext
 from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.exchanges.router import Router
@@ -410,6 +412,8 @@ class BrokerParts:
         self.features.add(Queues, lambda topic: Queues(topic, shared))
         acceptor = QueueAcceptor(self.locator, self.topic_lifecycle, self._common_level)
         self.link_server.register("namespace", acceptor.accept)
+        self.features.add(MqttExchange, lambda topic: MqttExchange(topic, shared))
+        self.link_server.register("joined_namespace", partial(accept_exchange_link, self.locator))
         self.exchange_requests = ExchangeRequests(requests, router)
 
     def _add_mqtt(self, context: BrokerContext, requests: RequestContext) -> None:

@@ -14,6 +14,7 @@ from magnetar.topic import TopicName
 __all__ = ["filter_grant_topic"]
 
 DEFAULT_TOPIC: Final = "mqtt"
+JOINED_EXCHANGE: Final = "amq.topic"
 MAX_TOPIC_BYTES: Final = 65_535
 MAX_FILTER_BYTES: Final = 4_096
 MAX_LEVELS: Final = 200

@@ -37,6 +37,10 @@ PROMISES: dict[str, dict[str, str]] = {
         ),
     },
     "cookbook/mqtt_clients.md": {
+        "reaches the other side at least once": (
+            "broker/protocols/mqtt/exchange::the_log_keeps_what_a_full_queue_refuses"
+            " broker/protocols/mqtt/exchange::a_mandatory_message_is_kept_or_returned"
+        ),
         "gets each message with QoS 2 exactly once": (
             "chaos/mqtt_clients::nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published"
         ),

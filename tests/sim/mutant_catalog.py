@@ -1772,6 +1772,26 @@ CATALOG: tuple[Mutant, ...] = (
         workload="mqtt",
     ),
     _mutant(
+        "mqtt_forwarded_before_stored",
+        "T11: the position passes messages that their queues have not stored yet",
+        (
+            "broker/features/mqtt_exchange/forwarder.py",
+            "while self._steps and not self._steps[0].missing:",
+            "while self._steps:",
+        ),
+        workload="mqtt_exchange",
+    ),
+    _mutant(
+        "mqtt_exchange_echoes",
+        "T11: a message that came from the exchange is forwarded to it",
+        (
+            "broker/features/mqtt_exchange/forwarder.py",
+            "if not is_own or parse_prefix",
+            "if parse_prefix",
+        ),
+        workload="mqtt_exchange",
+    ),
+    _mutant(
         "half_rollback_unconditional",
         "H2: a rollback cancels a message whose commit was stored while the rollback waited",
         (

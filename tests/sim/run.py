@@ -35,6 +35,7 @@ WORKLOADS = (
     "transactions",
     "queues",
     "mqtt",
+    "mqtt_exchange",
     "half_messages",
     "restores",
 )

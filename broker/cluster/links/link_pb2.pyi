@@ -148,6 +148,7 @@ class Open(_message.Message):
     QUEUE_FIELD_NUMBER: _builtins.int
     CREATE_FIELD_NUMBER: _builtins.int
     PRODUCER_NAME_FIELD_NUMBER: _builtins.int
+    JOINED_NAMESPACE_FIELD_NUMBER: _builtins.int
     MQTT_TOPIC_FIELD_NUMBER: _builtins.int
     MQTT_LINK_FIELD_NUMBER: _builtins.int
     MQTT_STREAM_FIELD_NUMBER: _builtins.int
@@ -156,6 +157,8 @@ class Open(_message.Message):
     """A change. It is empty for the topology."""
     create: _builtins.bool
     producer_name: _builtins.str
+    joined_namespace: _builtins.str
+    """Instead of `namespace` and `queue`: from amq.topic to its MQTT sessions."""
     mqtt_topic: _builtins.str
     """If it is set, the fields above are not."""
     mqtt_link: _builtins.int
@@ -169,13 +172,14 @@ class Open(_message.Message):
         queue: _builtins.bytes = ...,
         create: _builtins.bool = ...,
         producer_name: _builtins.str = ...,
+        joined_namespace: _builtins.str = ...,
         mqtt_topic: _builtins.str = ...,
         mqtt_link: _builtins.int = ...,
         mqtt_stream: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "mqtt_link", b"mqtt_link", "mqtt_stream", b"mqtt_stream", "mqtt_topic", b"mqtt_topic", "namespace", b"namespace", "producer_name", b"producer_name", "queue", b"queue"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "joined_namespace", b"joined_namespace", "mqtt_link", b"mqtt_link", "mqtt_stream", b"mqtt_stream", "mqtt_topic", b"mqtt_topic", "namespace", b"namespace", "producer_name", b"producer_name", "queue", b"queue"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -435,6 +439,7 @@ class Response(_message.Message):
     DELIVERIES_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_PROBLEM_FIELD_NUMBER: _builtins.int
     MQTT_EVENTS_FIELD_NUMBER: _builtins.int
+    UNROUTED_FIELD_NUMBER: _builtins.int
     COUNTS_PUBLISHERS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     error: _builtins.bytes
@@ -457,6 +462,10 @@ class Response(_message.Message):
 
     @_builtins.property
     def deliveries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Delivery]: ...
+    @_builtins.property
+    def unrouted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For `append`, the messages that no MQTT session subscribes to."""
+
     def __init__(
         self,
         *,
@@ -471,11 +480,12 @@ class Response(_message.Message):
         deliveries: _abc.Iterable[Global___Delivery] | None = ...,
         dead_letter_problem: _builtins.str = ...,
         mqtt_events: _builtins.bytes = ...,
+        unrouted: _abc.Iterable[_builtins.int] | None = ...,
         counts_publishers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "consumer", b"consumer", "consumers", b"consumers", "counts_publishers", b"counts_publishers", "dead_letter_problem", b"dead_letter_problem", "deliveries", b"deliveries", "error", b"error", "id", b"id", "max_batch_bytes", b"max_batch_bytes", "messages", b"messages", "mqtt_events", b"mqtt_events", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "consumer", b"consumer", "consumers", b"consumers", "counts_publishers", b"counts_publishers", "dead_letter_problem", b"dead_letter_problem", "deliveries", b"deliveries", "error", b"error", "id", b"id", "max_batch_bytes", b"max_batch_bytes", "messages", b"messages", "mqtt_events", b"mqtt_events", "unrouted", b"unrouted", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ from functools import partial
 
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.connection import RevocableSession
+from broker.api.internal_topics import EXCHANGE_PREFIX
 from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link import LinkContext
@@ -14,7 +15,13 @@ from broker.cluster.links.server import LinkServer
 from broker.features.context import RequestContext
 from broker.features.mqtt.link import MqttLink
 from broker.features.mqtt.reasons import Reason
-from magnetar.mqtt_filters import covers, is_topic, split_grant_topic
+from magnetar.mqtt_filters import (
+    DEFAULT_TOPIC,
+    JOINED_EXCHANGE,
+    covers,
+    is_topic,
+    split_grant_topic,
+)
 from magnetar.topic import TopicName
 
 SUBSCRIPTION = "mqtt"
@@ -82,7 +89,33 @@ class MqttRequests:
             await access.check_auto_creation(principal, creating, is_missing)
         for operation, resource in used:
             self._context.reauthorizer.add(principal, operation, resource, connection)
+        may_be_joined = access.on and topic.local == DEFAULT_TOPIC
+        if may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic:
+            await self._apply_denials(principal, topic, rights, connection)
         return rights
+
+    async def _apply_denials(
+        self, principal: Principal, topic: TopicName, rights: Rights, connection: RevocableSession
+    ) -> None:
+        """Take away the rights with which a client of a joined topic could evade an ACL.
+
+        Its messages are routed later and without it, so they can reach any queue.
+        """
+        exchange = replace(topic, local=EXCHANGE_PREFIX + JOINED_EXCHANGE)
+        for right, operation, resource in [
+            (PRODUCE, PRODUCE, Resource(topic.tenant, topic.namespace)),
+            (CONSUME, "exchanges.bind", Resource.of(exchange)),
+        ]:
+            if rights.filters.get(right) == []:
+                continue
+            try:
+                await self._access.check_not_denied(principal, operation, resource)
+            except NotPermitted:
+                rights.filters[right] = []
+            else:
+                self._context.reauthorizer.add(
+                    principal, operation, resource, connection, only_denials=True
+                )
 
     def refusal(
         self, principal: Principal, operation: str, topic: TopicName, name: str

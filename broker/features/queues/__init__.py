@@ -16,6 +16,7 @@ docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 - `limits`: the limits that are higher for a queue than for other topics.
 - `ttl_history`: the times to live that policies have given to its messages.
 - `dead_letters`: publishes rejected, expired and delayed messages to an exchange.
+- `backlogs`: sends copies of messages to their queues until those have stored them.
 - `records`: the state records of a topology and of a queue.
 - `exchanges`: the side of the broker to which a client is connected.
 - `routing`: exchanges, queues and bindings as values.

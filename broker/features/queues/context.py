@@ -83,6 +83,9 @@ class Owners(Protocol):
 
     def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None: ...
 
+    async def load_mqtt_topic(self, namespace: str) -> None:
+        """Make an owner load the topic of a namespace's MQTT sessions, if it exists."""
+
     async def create_at_owner(self, namespace: str, queue: Queue) -> None: ...
 
     async def destroy_at_owner(self, namespace: str, queue: Queue) -> None: ...

@@ -29,6 +29,7 @@ from broker.features.queues.routing.values import (
     Binding,
     Change,
     Exchange,
+    MqttJoin,
     Queue,
     QueueState,
 )
@@ -43,6 +44,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
+from metadata.levels import MQTT_EXCHANGE
 
 TICK_S: Final = 1.0
 CHECK_INTERVAL_S: Final = 60.0
@@ -62,6 +64,7 @@ class TopologyCoordinator:
     def __init__(self, host: QueueHost, store: QueueStore, context: QueueContext) -> None:
         name = TopicName.parse(host.name)
         self._namespace = f"{name.tenant}/{name.namespace}"
+        self._host = host
         self._context = context
         self._owners = context.owners
         self.topology = store.open_topology()
@@ -73,6 +76,7 @@ class TopologyCoordinator:
         for queue in [*self.topology.queues.values()]:
             if queue.state is not QueueState.ACTIVE:
                 self._start_finishing(queue)
+        self.follow_policies()
         self._tasks = [
             asyncio.create_task(self._forget_leases(), name="topology leases"),
             asyncio.create_task(self._check_queues(), name="topology checks"),
@@ -125,6 +129,12 @@ class TopologyCoordinator:
             )
 
     # --- policies
+
+    def follow_policies(self) -> None:
+        """Copy the namespace's policy `mqtt_joins_amq_topic` into the topology."""
+        is_wanted = self._host.policies.mqtt_joins_amq_topic
+        if is_wanted != self.topology.joins_mqtt and self._context.level() >= MQTT_EXCHANGE:
+            self.leases.change(Change(MqttJoin(), is_removal=not is_wanted))
 
     async def _change_policies(self, item: Policy | Defaults, *, is_removal: bool) -> None:
         before = self.topology.policies
@@ -320,7 +330,17 @@ class TopologyCoordinator:
                 if queues or before == (self._generation, self.topology.policies):
                     self._has_timers = bool(queues)
                 await self._check_all(queues)
+                if self.topology.joins_mqtt:
+                    await self._load_mqtt_topic()
             await clock.sleep(TICK_S)
+
+    async def _load_mqtt_topic(self) -> None:
+        """Its last owner may have left messages for the queues, and no device need return (T11)."""
+        try:
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
+                await self._owners.load_mqtt_topic(self._namespace)
+        except (MagnetarError, TimeoutError) as error:
+            _log.info("%s: cannot load the topic of MQTT: %r", self._namespace, error)
 
     async def _select(self, is_wanted: Callable[[Queue], bool]) -> list[Queue]:
         """Filter the queues in several turns, because matching policies with them takes time."""

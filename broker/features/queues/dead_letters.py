@@ -1,19 +1,17 @@
 """Publishes a queue's dead letters to its dead-letter exchange, and then acknowledges them (Q6).
 
 The queue of a delayed exchange publishes its due messages in the same way, but unchanged.
-Each target has its own backlog of copies, so one that refuses them does not hold up the others.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
 
-from broker.features.queues.context import QueueContext, QueueHost, future_of
+from broker.features.queues.backlogs import QueueBacklogs
+from broker.features.queues.context import QueueContext, QueueHost
 from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.policies import Policies
@@ -23,17 +21,8 @@ from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
 from broker.topic.subscriptions.subscription import Subscription
-from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import indexes_of
-from magnetar.errors import MagnetarError, MessageTooLarge
 from magnetar.runtime.clock import yield_to_loop
-
-ROUND_BYTES: Final = 1 << 20
-MAX_WAITING_BYTES: Final = 16 << 20
-"""With this much in the backlogs of the targets, no more messages are routed."""
-RETRY_S: Final = 1.0
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -45,18 +34,6 @@ class _Part:
     done: OnDone
     attempts: int = 0
     missing_copies: int = 0
-
-
-class _Target(NamedTuple):
-    queue: Queue
-    is_oversized: bool = False
-    """Copies that are too large wait apart from the others, until the policy is raised."""
-
-
-@dataclass(slots=True)
-class _Backlog:
-    task: asyncio.Task[None]
-    copies: deque[tuple[_Part, Message]] = field(default_factory=deque)
 
 
 class ExchangeDeadLetters(DeadLetters):
@@ -81,10 +58,7 @@ class ExchangeDeadLetters(DeadLetters):
         self._owners = context.owners
         self._parts: deque[_Part] = deque()
         self._task: asyncio.Task[None] | None = None
-        self._backlogs: dict[_Target, _Backlog] = {}
-        self._waiting_bytes = 0
-        self._has_room = Waiters()
-        self._problems: dict[_Target | None, str] = {}
+        self._backlogs = QueueBacklogs(context, namespace, f"{host.name}: dead letters")
 
     @property
     def is_busy(self) -> bool:
@@ -94,14 +68,13 @@ class ExchangeDeadLetters(DeadLetters):
     @property
     def problem(self) -> str | None:
         """The error for which dead letters are waiting, or None."""
-        return next(iter(self._problems.values()), None)
+        return self._backlogs.problem
 
     def close(self) -> None:
         """Stop forwarding. Pending dead letters stay unacknowledged in the queue."""
         if self._task is not None:
             self._task.cancel()
-        for backlog in self._backlogs.values():
-            backlog.task.cancel()
+        self._backlogs.close()
 
     def forward(
         self,
@@ -148,21 +121,12 @@ class ExchangeDeadLetters(DeadLetters):
 
     async def _run(self) -> None:
         while self._parts:
-            while self._waiting_bytes >= MAX_WAITING_BYTES:
-                await self._has_room.wait()
-            try:
-                topology = await self._owners.topology(self._namespace)
-                has_exchange = self._has_exchange(topology.policies)
-                copies = self._copies(self._parts[0], topology) if has_exchange else []
-            except MagnetarError as error:
-                await self._wait_after(error, None)
-                continue
-            self._problems.pop(None, None)
+            await self._backlogs.until_room()
+            has_exchange, copies = await self._backlogs.retry(self._route_first)
             part = self._parts.popleft()
             part.missing_copies = len(copies)
             for queue, message in copies:
-                self._waiting_bytes += message.size_bytes
-                self._backlog(_Target(queue)).append((part, message))
+                self._backlogs.add(queue, message, partial(self._stored, part))
             if not has_exchange:
                 self._discard(part)
             elif not copies:
@@ -170,49 +134,16 @@ class ExchangeDeadLetters(DeadLetters):
             await yield_to_loop()
         self._task = None
 
-    def _backlog(self, target: _Target) -> deque[tuple[_Part, Message]]:
-        if target not in self._backlogs:
-            task = asyncio.create_task(self._send(target), name="dead letters")
-            self._backlogs[target] = _Backlog(task)
-        return self._backlogs[target].copies
+    async def _route_first(self) -> tuple[bool, list[tuple[Queue, Message]]]:
+        """Return whether there is a dead-letter exchange, and the copies of the first part."""
+        topology = await self._owners.topology(self._namespace)
+        has_exchange = self._has_exchange(topology.policies)
+        return has_exchange, self._copies(self._parts[0], topology) if has_exchange else []
 
-    async def _send(self, target: _Target) -> None:
-        copies = self._backlogs[target].copies
-        append = partial(self._owners.append, self._namespace, target.queue)
-        while copies:
-            sent, size_bytes = [], 0
-            while copies and size_bytes < ROUND_BYTES:
-                sent.append(copy := copies.popleft())
-                size_bytes += copy[1].size_bytes
-            errors = await asyncio.gather(*(future_of(partial(append, one)) for _, one in sent))
-            refused, refusal = [], None
-            for copy, error in zip(sent, errors, strict=True):
-                if error is None:
-                    self._stored(*copy)
-                elif isinstance(error, MessageTooLarge) and not target.is_oversized:
-                    self._backlog(_Target(target.queue, is_oversized=True)).append(copy)
-                else:
-                    refused.append(copy)
-                    refusal = error
-            copies.extendleft(reversed(refused))
-            self._has_room.wake()
-            if refusal is None:
-                self._problems.pop(target, None)
-            else:
-                await self._wait_after(refusal, target)
-        del self._backlogs[target]
-
-    def _stored(self, part: _Part, message: Message) -> None:
-        self._waiting_bytes -= message.size_bytes
+    def _stored(self, part: _Part) -> None:
         part.missing_copies -= 1
         if not part.missing_copies:
             self._acknowledge(part)
-
-    async def _wait_after(self, error: MagnetarError, target: _Target | None) -> None:
-        if target not in self._problems:
-            _log.warning("%s: dead letters have to wait: %s", self._host.name, error)
-        self._problems[target] = str(error)
-        await self._clock.sleep(RETRY_S)
 
     def _copies(self, part: _Part, topology: Topology) -> list[tuple[Queue, Message]]:
         queue, view, copies = self._queue, part.entry.view(), []

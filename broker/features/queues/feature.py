@@ -63,12 +63,15 @@ class Queues(TopicFeature):
             self.own.wake()
 
     def policies_changed(self) -> None:
-        if self.own is not None:
-            self.own.follow_policies()
+        for one in (self.own, self.coordinator):
+            if one is not None:
+                one.follow_policies()
 
     def maintain(self) -> None:
         if self.own is not None:
             self.own.maintain()
+        if self.coordinator is not None:  # a change may have waited for the end of an upgrade
+            self.coordinator.follow_policies()
 
     def close(self, error: MagnetarError) -> None:
         for one in (self.own, self.coordinator):

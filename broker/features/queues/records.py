@@ -9,7 +9,14 @@ from typing import Final
 
 from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.features.queues.routing.values import (
+    Binding,
+    Change,
+    Exchange,
+    MqttJoin,
+    Queue,
+    QueueState,
+)
 from broker.features.queues.ttl_history import TtlHistory
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
@@ -48,6 +55,7 @@ class _Kind(IntEnum):
     POLICY = 103
     DEFAULTS = 104
     TTL_HISTORY = 105
+    MQTT_JOIN = 106
 
 
 class QueueStore:
@@ -106,6 +114,8 @@ def _write(record: QueueRecord) -> Writer:
         case Change(Defaults(queue_type, delivery_limit, timeout_ms)):
             numbers = (0 if one is None else one + 1 for one in (delivery_limit, timeout_ms))
             out = Writer(_Kind.DEFAULTS).values(queue_type, *numbers)
+        case Change(MqttJoin()):
+            out = Writer(_Kind.MQTT_JOIN)
         case TtlHistory(ordinals, ttls_ms):
             return Writer(_Kind.TTL_HISTORY).values(len(ordinals), *ordinals, *ttls_ms)
         case LeasesChanged():
@@ -160,6 +170,7 @@ _READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
     _Kind.POLICY: lambda data: Change(_read_policy(data), _flag(data)),
     _Kind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),
+    _Kind.MQTT_JOIN: lambda data: Change(MqttJoin(), _flag(data)),
     _Kind.LEASES_CHANGED: lambda data: LeasesChanged(_flag(data)),
     _Kind.QUEUE_SET: lambda data: QueueSet(_read_queue(data), *map(bool, data.numbers(3))),
     _Kind.TTL_HISTORY: _read_ttls,

@@ -8,7 +8,7 @@ an owner does not respond. Those that name an exchange or a queue may raise Reso
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -40,6 +40,7 @@ from broker.features.queues.routing.table import decode_table, encode_table, sho
 from broker.features.queues.routing.topology import BUILT_IN, Topology
 from broker.features.queues.routing.values import (
     DELAYED_PREFIX,
+    MQTT_SESSIONS,
     REPLY_PREFIX,
     REPLY_TO,
     RESERVED_PREFIX,
@@ -63,6 +64,7 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
+from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import TopicName
 from metadata.levels import QUEUE_POLICIES
 from tenants import pattern_permissions as patterns
@@ -462,9 +464,8 @@ class ExchangeRequests:
             for queue in queues:
                 if queue.holds_delayed:
                     await self._check_any_queue(principal, namespace)
-                await access.check_not_denied(
-                    principal, PRODUCE, queue_resource(namespace, queue.name)
-                )
+                name = DEFAULT_TOPIC if queue is MQTT_SESSIONS else queue.name
+                await access.check_not_denied(principal, PRODUCE, queue_resource(namespace, name))
 
     async def _check_any_queue(self, principal: Principal, namespace: str) -> None:
         """A message that is routed later, without its publisher, can reach any queue."""
@@ -493,7 +494,7 @@ class ExchangeRequests:
             routes = {key: self._queues_of(topology, one) for key, one in different.items()}
         except MagnetarError:
             return None
-        if not all(routes.values()):
+        if not all(one and one[0] is not MQTT_SESSIONS for one in routes.values()):
             return None
         self.router.counters.routed += len(messages)
         return [routes[key] for key in keys]
@@ -517,7 +518,7 @@ class ExchangeRequests:
         return topology.route(message.exchange, message)
 
     def _counted(self, queues: list[Queue]) -> list[Queue]:
-        self.router.counters.routed += bool(queues)
+        self.router.counters.routed += bool(queues) and queues[0] is not MQTT_SESSIONS
         self.router.counters.unroutable += not queues
         return queues
 
@@ -528,11 +529,22 @@ class ExchangeRequests:
         message: Message,
         on_done: OnDone,
         publisher: Publisher | None = None,
+        on_unroutable: Callable[[], None] | None = None,
     ) -> None:
-        """Call `on_done` when all queues have the message on disk, or one has refused it."""
+        """Call `on_done` when all queues have the message on disk, or one has refused it.
+
+        If its route has only MQTT's sessions and none subscribes, `on_unroutable` is called first.
+        """
         if "x-death" in message.properties.headers:
             message = as_published(message)
-        self.router.publish(namespace, queues, message, on_done, publisher)
+        offered = partial(self._offered, on_unroutable) if queues[0] is MQTT_SESSIONS else None
+        self.router.publish(namespace, queues, message, on_done, publisher, on_offered=offered)
+
+    def _offered(self, on_unroutable: Callable[[], None] | None, is_routed: bool) -> None:
+        self.router.counters.routed += is_routed
+        self.router.counters.unroutable += not is_routed
+        if not is_routed and on_unroutable is not None:
+            on_unroutable()
 
     def store_all(
         self,
@@ -562,7 +574,8 @@ class ExchangeRequests:
         async with self.in_time():
             if queues := await self.route(namespace, message):
                 await self.check_routed(principal, namespace, queues)
-                await done(lambda on_done: self.store(namespace, queues, message, on_done))
+                store = partial(self.store, namespace, [*queues], message)
+                await done(partial(store, on_unroutable=queues.clear))
         return queues
 
 

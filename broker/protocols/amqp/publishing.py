@@ -258,12 +258,20 @@ class Publishing:
         if queues:
             client.pending_bytes += (size_bytes := message.size_bytes)
             on_done = partial(self._stored, number, 1, size_bytes)
-            client.requests.store(client.namespace, queues, message, on_done, client.publisher)
+            on_unroutable = partial(self._return, message) if is_mandatory else None
+            client.requests.store(
+                client.namespace, queues, message, on_done, client.publisher, on_unroutable
+            )
             return
-        if is_mandatory and not self._is_closed:
-            fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
-            client.send_message(self._number, message.without_bcc(), Method.BASIC_RETURN, *fields)
+        if is_mandatory:
+            self._return(message)
         self._stored(number, 1, 0, None)
+
+    def _return(self, message: Message) -> None:
+        if not self._is_closed:
+            fields = Code.NO_ROUTE, Code.NO_ROUTE.name, message.exchange, message.routing_key
+            visible = message.without_bcc()
+            self._client.send_message(self._number, visible, Method.BASIC_RETURN, *fields)
 
     async def _route_when_possible(self, message: Message) -> list[Queue]:
         client = self._client

@@ -50,7 +50,7 @@ from broker.service.broker import Broker
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.tls import TlsSettings
-from metadata.levels import TIMED_COMPACTION
+from metadata.levels import MQTT_EXCHANGE, TIMED_COMPACTION
 from metadata.store import MetadataStore
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
@@ -115,6 +115,11 @@ def administration_of(
             raise NotSupported(
                 "cannot set a minimum compaction lag during an upgrade, because older brokers would"
                 " ignore it; try again ten minutes after all brokers were upgraded"
+            )
+        if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
+            raise NotSupported(
+                "cannot join MQTT to amq.topic during an upgrade, because older brokers would"
+                " ignore that; try again ten minutes after all brokers were upgraded"
             )
 
     tenants = TenantAdministration(

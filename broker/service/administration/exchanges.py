@@ -25,7 +25,7 @@ from broker.features.queues.routing.names import named_topic, queue_topic
 from broker.features.queues.routing.policies import Defaults, Policy
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import Binding, Exchange, Queue
+from broker.features.queues.routing.values import MQTT_SESSIONS, Binding, Exchange, Queue
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.listing import split_namespace
 from magnetar.abridge import quoted
@@ -135,7 +135,8 @@ class ExchangeAdministration:
         message = Message(exchange, key, properties_of(headers), b"")
         topology = await self._topology(namespace)
         topology.exchange(exchange)
-        return sorted(one.name for one in topology.route(exchange, message, is_due=True))
+        routed = topology.route(exchange, message, is_due=True)
+        return sorted(one.name for one in routed if one is not MQTT_SESSIONS)
 
     async def publish(
         self,

@@ -11,6 +11,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     inspecting,
     kafka,
     mqtt,
+    mqtt_exchange,
     operating,
     publishing,
     pulsar,

@@ -62,6 +62,9 @@ class MqttHistory:
             self.violations.append(f"T1 {receiver} got {number} of {topic}, not {len(received)}")
         received[number] = None
 
+    def has_received(self, receiver: str, topic: str, number: int) -> bool:
+        return number in self._received[receiver, topic]
+
     def missing(self) -> Iterator[str]:
         for receiver in (*ALONE, EXACT, MIXED):
             for topic, numbers in self.acknowledged.items():

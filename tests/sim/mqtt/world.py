@@ -22,6 +22,7 @@ FAULT_PHASE_S = 10.0
 
 class MqttWorld(ClusterWorld):
     topic = "persistent://public/default/mqtt"
+    broker_type = MqttBroker
 
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         chance = random.Random(f"{seed}/mqtt")
@@ -50,7 +51,7 @@ class MqttWorld(ClusterWorld):
         queued = 1 if self.group_stalls else chance.choice((1, 4, 20))
         self.limits = MqttLimits(reconnect_timeout_s=RECONNECT_TIMEOUT_S, queued_per_session=queued)
         self.watch, self.mqtt = Unwatched(), MqttHistory()
-        self.broker_processes = [MqttBroker(self, f"b{n}") for n in range(3)]
+        self.broker_processes = [self.broker_type(self, f"b{n}") for n in range(3)]
         self.brokers = [*self.broker_processes]
         self.publishers = [Publisher(self, f"p{n}") for n in range(2)]
         exact, mixed = (f"$share/{one}/data/#" for one in (EXACT, MIXED))

@@ -9,6 +9,7 @@ A link outlives its stream. It finds the next owner, and repeats what that has n
 - `queue_locator`: finds the broker to which a link connects.
 - `follower`: a leased copy of a namespace's topology.
 - `queue_link`: the link to one queue.
+- `mqtt_link`: the link to the MQTT sessions that `amq.topic` routes to.
 - `appender`: collects the messages for one queue in batches.
 - `receiver`: the consumers of one queue, and the messages that they hold.
 """

@@ -33,6 +33,10 @@ class QueueDeleted(MagnetarError):
     """A queue was deleted with all its messages, including this one."""
 
 
+class NoSubscriber(QueueDeleted):
+    """No MQTT session subscribes to a message. For its publisher, that is no error either."""
+
+
 class Publisher:
     """A client's connection, which counts as a producer of each queue that it has published to."""
 
@@ -182,7 +186,12 @@ class Appender:
         if error is None and stored < len(taken):
             error = QueueFull(f"queue {quoted(self._queue.name)} has reached its length limit")
         asyncio.get_running_loop().call_soon(self._send)
-        _report(taken[:stored], None)
+        if isinstance(response, Response) and (unrouted := {*response.unrouted}):
+            outcomes = None, NoSubscriber("no MQTT session subscribes to the message")
+            for is_unrouted, indexes in groupby(range(stored), unrouted.__contains__):
+                _report([taken[at] for at in indexes], outcomes[is_unrouted])
+        else:
+            _report(taken[:stored], None)
         _report(taken[stored:], error)
 
     def fail(self, error: MagnetarError) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from broker.cluster.links.server import LinkServer
-from broker.features.queues.routing.names import queue_topic, topology_topic
+from broker.features.queues.routing.names import mqtt_topic, queue_topic, topology_topic
 from broker.features.queues.routing.values import Queue
 from magnetar.abridge import quoted
 from magnetar.errors import TopicNotFound
@@ -36,6 +36,10 @@ class QueueLocator:
     async def coordinator_of(self, namespace: str, unreachable: str, *, create: bool) -> str:
         """Return the address of the broker that owns a namespace's topology."""
         return await self.links.owner_of(topology_topic(namespace), unreachable, create=create)
+
+    async def mqtt_owner_of(self, namespace: str, unreachable: str, *, create: bool) -> str:
+        """Return the address of the broker that owns a namespace's MQTT sessions."""
+        return await self.links.owner_of(mqtt_topic(namespace), unreachable, create=create)
 
     async def owner_of(self, namespace: str, queue: Queue, create: bool, unreachable: str) -> str:
         """Return the address of a queue's owner. Raises TopicNotFound."""

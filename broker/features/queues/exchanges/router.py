@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Final
@@ -12,15 +12,28 @@ from typing import Final
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.link_pb2 import Conditions, Count, Empty, Request
 from broker.features.queues.context import RoutingCounters
-from broker.features.queues.exchanges.appender import OnStored, Publisher, QueueDeleted, QueueFull
+from broker.features.queues.exchanges.appender import (
+    NoSubscriber,
+    OnStored,
+    Publisher,
+    QueueDeleted,
+    QueueFull,
+)
 from broker.features.queues.exchanges.follower import Follower, update_request
+from broker.features.queues.exchanges.mqtt_link import MqttSessionsLink
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
 from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.policies import Policies
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import Change, Queue, QueueCounts, QueueState
+from broker.features.queues.routing.values import (
+    MQTT_SESSIONS,
+    Change,
+    Queue,
+    QueueCounts,
+    QueueState,
+)
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import AlreadyClosed, BacklogQuotaExceeded, MagnetarError, TopicNotFound
@@ -72,18 +85,25 @@ class Router:
     def link(self, namespace: str, queue: Queue) -> QueueLink:
         """Return the link to this generation of a queue, creating it on first use."""
         if (found := self._links.get(key := (namespace, queue.name, queue.generation))) is None:
-            found = self._links[key] = QueueLink(
-                self._context,
-                namespace,
-                queue,
-                partial(self._locator.owner_of, namespace, queue, False),
-                partial(self._links.__delitem__, key),
-                partial(self._on_missing, namespace, queue),
-                current_policies=partial(self.current_policies, namespace),
-            )
+            forget = partial(self._links.__delitem__, key)
+            found = self._links[key] = self._shared_link(namespace, queue, forget)
             if self._is_closed:
                 found.close()
         return found
+
+    def _shared_link(self, namespace: str, queue: Queue, forget: Callable[[], None]) -> QueueLink:
+        if queue is MQTT_SESSIONS:
+            find_owner = partial(self._locator.mqtt_owner_of, namespace)
+            return MqttSessionsLink(self._context, namespace, find_owner, forget, create=True)
+        return QueueLink(
+            self._context,
+            namespace,
+            queue,
+            partial(self._locator.owner_of, namespace, queue, False),
+            forget,
+            partial(self._on_missing, namespace, queue),
+            current_policies=partial(self.current_policies, namespace),
+        )
 
     async def _on_missing(
         self, namespace: str, queue: Queue, error: TopicNotFound
@@ -126,6 +146,7 @@ class Router:
         publisher: Publisher | None = None,
         *,
         is_retried: bool = False,
+        on_offered: Callable[[bool], None] | None = None,
     ) -> None:
         """Send a message to one or more queues. Once all have responded, call `on_done`.
 
@@ -133,6 +154,7 @@ class Router:
         QueueFull, which a client without confirms is not told, does not hide another error. It also
         stands for the quota of a temporary queue, so that a listener cannot stop the other queues.
         `reject-publish-dlx` makes a refused message a dead letter, unless it `is_retried`.
+        For `MQTT_SESSIONS` alone, `on_offered` is first told whether any session subscribes.
         """
         size_bytes, missing = message.size_bytes, len(queues)
         tenant, names = _accounts(namespace, queues)
@@ -140,6 +162,8 @@ class Router:
 
         def stored(queue: Queue, name: str, error: MagnetarError | None) -> None:
             nonlocal missing, failure
+            if on_offered is not None:
+                on_offered(not isinstance(error, NoSubscriber))
             if error is not None and not isinstance(error, QueueDeleted):
                 if queue.incarnation and len(queues) > 1:
                     error = _as_full(name, error)
@@ -235,6 +259,13 @@ class Router:
         """Return a link that does not call the coordinator, which is waiting for it."""
         find_owner = partial(self._locator.owner_of, namespace, queue, create)
         return QueueLink(self._context, namespace, queue, find_owner, create=create)
+
+    async def load_mqtt_topic(self, namespace: str) -> None:
+        """Make an owner load the topic of a namespace's MQTT sessions, if it exists."""
+        find_owner = partial(self._locator.mqtt_owner_of, namespace)
+        link = MqttSessionsLink(self._context, namespace, find_owner)
+        with closing(link), suppress(TopicNotFound):
+            await link.count(Count())
 
     async def create_at_owner(self, namespace: str, queue: Queue) -> None:
         """Create a queue's topic and subscription at its owner."""

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from broker.api.internal_topics import EXCHANGE_PREFIX, TEMPORARY_PREFIX, TOPOLOGY_TOPIC
 from broker.features.queues.routing.values import DELAYED_PREFIX, Queue
+from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import MAX_NAME_BYTES, TopicName
 
 _RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
@@ -18,6 +19,11 @@ _RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
 def topology_topic(namespace: str) -> TopicName:
     """Return the internal topic that stores a namespace's exchanges, queues and bindings."""
     return _topic(namespace, TOPOLOGY_TOPIC)
+
+
+def mqtt_topic(namespace: str) -> TopicName:
+    """Return the topic whose MQTT sessions can be joined to `amq.topic`."""
+    return _topic(namespace, DEFAULT_TOPIC)
 
 
 def exchange_topic(namespace: str, name: str) -> TopicName:

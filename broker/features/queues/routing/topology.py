@@ -18,15 +18,18 @@ from broker.features.queues.routing.policies import NO_POLICIES, Defaults, Polic
 from broker.features.queues.routing.values import (
     DELAYED_PREFIX,
     DELAYED_TYPE,
+    MQTT_SESSIONS,
     Binding,
     Change,
     Exchange,
     MatchType,
+    MqttJoin,
     Queue,
     QueueState,
 )
 from magnetar.abridge import quoted
 from magnetar.errors import ResourceNotFound
+from magnetar.mqtt_filters import JOINED_EXCHANGE
 
 BUILT_IN: Final = {
     one.name: one
@@ -49,6 +52,7 @@ class Topology:
         self.exchanges = dict(BUILT_IN)
         self.queues: dict[str, Queue] = {}
         self.policies = NO_POLICIES
+        self.joins_mqtt = False
         self._from: dict[str, Matcher] = {}
         self._to: dict[tuple[bool, str], Bindings] = {}
         self._bindings = 0
@@ -99,6 +103,7 @@ class Topology:
         return [
             *map(Change, self.policies.by_key.values()),
             *([] if defaults == Defaults() else [Change(defaults)]),
+            *([Change(MqttJoin())] if self.joins_mqtt else []),
             *map(Change, declared),
             *map(Change, self.queues.values()),
             *(one for matcher in self._from.values() for one in matcher.snapshot()),
@@ -113,6 +118,8 @@ class Topology:
                     self.exchanges[name] = replace(exchange, policies=policies)
                 for name, queue in self.queues.items():
                     self.queues[name] = queue.under(policies)
+            case MqttJoin():
+                self.joins_mqtt = not change.is_removal
             case Binding() as binding:
                 (self._unbind if change.is_removal else self._bind)(binding)
             case Exchange(name) if change.is_removal:
@@ -182,4 +189,6 @@ class Topology:
                     found[one.destination] = self.queues[one.destination]
             remaining += [one for one in dict.fromkeys(following) if one not in visited]
             visited.update(following)
+        if self.joins_mqtt and JOINED_EXCHANGE in visited:
+            found[MQTT_SESSIONS.name] = MQTT_SESSIONS
         return [one for one in found.values() if one is not None]

@@ -279,6 +279,15 @@ class Queue:
                 _check_same(what, one.name, self.declared, wanted.declared, is_argument=True)
 
 
+MQTT_SESSIONS: Final = Queue("amq.mqtt")
+"""Stands for a namespace's MQTT sessions in a route, where it comes last. No topology lists it."""
+
+
+@dataclass(frozen=True, slots=True)
+class MqttJoin:
+    """`amq.topic` also routes to `MQTT_SESSIONS`. The coordinator copies this from a policy."""
+
+
 class Binding(NamedTuple):
     """A route from an exchange to a queue or to another exchange."""
 
@@ -290,7 +299,7 @@ class Binding(NamedTuple):
     to_exchange: bool = False
 
 
-Item = Exchange | Queue | Binding | Policy | Defaults
+Item = Exchange | Queue | Binding | Policy | Defaults | MqttJoin
 
 
 @dataclass(frozen=True, slots=True)

@@ -200,7 +200,7 @@ async def test_a_queue_without_clients_expires_its_messages_after_its_owner_has_
 
 
 async def test_a_dead_letter_waits_for_a_full_queue(cluster, raw, monkeypatch):
-    monkeypatch.setattr("broker.features.queues.dead_letters.RETRY_S", 0.01)
+    monkeypatch.setattr("broker.features.queues.backlogs.RETRY_S", 0.01)
     await raw.declare("full", max_length=1, overflow="reject-publish")
     await raw.declare("r", max_length=0, dead_letter_exchange="", dead_letter_routing_key="full")
     await raw.publish("r", b"a", b"b")
@@ -214,7 +214,7 @@ async def test_a_dead_letter_waits_for_a_full_queue(cluster, raw, monkeypatch):
 
 
 async def test_a_full_queue_does_not_hold_up_the_delayed_messages_of_others(raw, monkeypatch):
-    monkeypatch.setattr("broker.features.queues.dead_letters.RETRY_S", 0.01)
+    monkeypatch.setattr("broker.features.queues.backlogs.RETRY_S", 0.01)
     await raw.declare("full", max_length=0, overflow="reject-publish")
     await raw.exchange("x", "x-delayed-message", **{"x-delayed-type": "fanout"})
     for queue in ("full", "q"):

@@ -20,9 +20,17 @@ from broker.features.groups.api import (
 )
 from broker.features.mqtt import records as mqtt
 from broker.features.mqtt.store import MqttStore
+from broker.features.mqtt_exchange.records import Forwarded
 from broker.features.queues.records import LeasesChanged, QueueSet
 from broker.features.queues.routing.policies import Defaults, Policy
-from broker.features.queues.routing.values import Binding, Change, Exchange, Queue, QueueState
+from broker.features.queues.routing.values import (
+    Binding,
+    Change,
+    Exchange,
+    MqttJoin,
+    Queue,
+    QueueState,
+)
 from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.features.transactions import records as coordinator
 from broker.features.transactions.api import Use
@@ -107,6 +115,8 @@ RECORDS: dict[str, StateRecord] = {
     "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
     "queue_policy_changed": Change(Policy("é", True, "^a", "queues", -3, b"\x01aV")),
     "queue_defaults_changed": Change(Defaults("quorum", 0, None)),
+    "mqtt_joined": Change(MqttJoin()),
+    "mqtt_forwarded": Forwarded(2**40),
     "queue_ttl_history": TtlHistory((0, 2**40), (NO_TTL, 0)),
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),

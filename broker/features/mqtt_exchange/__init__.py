@@ -1,0 +1,13 @@
+"""Joins a namespace's topic `mqtt` to its exchange `amq.topic`, if a policy asks for that (T11).
+
+    an MQTT client's message ─▶ the log ─▶ Forwarder ─▶ the queues that amq.topic routes to
+    a message for amq.topic ─▶ the publisher's broker ─▶ ExchangeSession ─▶ the log
+
+docs/adr/0089-mqtt-joins-amq-topic-through-its-log.md gives the reasons.
+
+- `feature`: plugs both directions into the topic.
+- `forwarder`: reads the log from a stored position, and copies messages to their queues.
+- `exchange_session`: stores the messages of one broker's link that MQTT sessions subscribe to.
+- `conversion`: turns a message of each protocol into one of the other, as RabbitMQ does.
+- `records`: the stored position.
+"""

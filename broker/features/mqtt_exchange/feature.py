@@ -1,0 +1,152 @@
+"""Plugs the exchange `amq.topic` into the topic `mqtt` of its namespace."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from broker.cluster.links.session import LinkSession
+from broker.features.mqtt.feature import Mqtt
+from broker.features.mqtt_exchange import records
+from broker.features.mqtt_exchange.forwarder import Forwarder
+from broker.features.mqtt_exchange.records import Forwarded
+from broker.features.queues.context import QueueContext
+from broker.topic.feature import TopicFeature
+from broker.topic.on_done import done
+from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.topic import Topic
+from magnetar.errors import MagnetarError
+from magnetar.mqtt_filters import DEFAULT_TOPIC, JOINED_EXCHANGE
+from metadata.levels import MQTT_EXCHANGE
+
+EXCHANGE: Final = HoldKind("exchange", "exchange", "unconsumed", True)
+HAND_OFF_TIMEOUT_S: Final = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+class MqttExchange(TopicFeature):
+    """Runs the forwarder while the topic's policy asks for it, and stores its position."""
+
+    records = records.FORMAT
+
+    def __init__(self, topic: Topic, context: QueueContext) -> None:
+        self._topic = topic
+        self.context = context
+        self.sessions: dict[LinkSession, None] = {}
+        """The links that bring messages from the exchange."""
+        self._forwarder: Forwarder | None = None
+        self._position = Forwarded(None)
+        self._durable_ordinal = 0
+        self._is_writing = False
+
+    @staticmethod
+    def is_needed(topic: Topic) -> bool:
+        """Any topic of this name has the feature, so that it notices the policy at once."""
+        return topic.name.endswith(f"/{DEFAULT_TOPIC}") and topic.memory is None
+
+    def restore(self, record: Forwarded) -> None:
+        self._position, self._durable_ordinal = record, record.ordinal or 0
+
+    def snapshot(self) -> list[Forwarded]:
+        return [] if self._position.ordinal is None else [self._position]
+
+    def holds(self) -> Iterator[Hold]:
+        if self._position.ordinal is not None:
+            yield Hold(EXCHANGE, JOINED_EXCHANGE, self._durable_ordinal)
+
+    @property
+    def _waiting_messages(self) -> int:
+        ordinal, log = self._position.ordinal, self._topic.log
+        if ordinal is None or ordinal >= log.end_ordinal:
+            return 0
+        return log.messages_between(ordinal, log.end_ordinal)
+
+    @property
+    def in_use(self) -> bool:
+        return bool(self.sessions or self._waiting_messages)
+
+    @property
+    def prevents_deletion(self) -> str:
+        count = self._waiting_messages
+        return f"it has {count:,} messages that wait for {JOINED_EXCHANGE}" if count else ""
+
+    def loaded(self) -> None:
+        """Without a stored position, start where the stored routing of MQTT messages ends.
+
+        An earlier owner may have acknowledged messages before its first position was durable. It
+        wrote that position before any later record of the sessions.
+        """
+        mqtt = self._topic.features.get(Mqtt)
+        self._follow(self._topic.log.end_ordinal if mqtt is None else mqtt.store.routed_ordinal)
+
+    def policies_changed(self) -> None:
+        self._follow(self._topic.log.end_ordinal)
+
+    def maintain(self) -> None:
+        """Start forwarding, if that had to wait for the end of an upgrade."""
+        self.policies_changed()
+
+    def wake(self) -> None:
+        if self._forwarder is not None:
+            self._forwarder.wake()
+
+    async def hand_off(self) -> None:
+        """Store the position after the copies in flight, so that the next owner repeats none."""
+        if self._forwarder is not None:
+            with suppress(TimeoutError, MagnetarError):
+                async with asyncio.timeout(HAND_OFF_TIMEOUT_S):
+                    await self._forwarder.finish()
+                    await self.confirm_ownership()
+
+    def close(self, error: MagnetarError) -> None:
+        self._stop()
+        for session in [*self.sessions]:
+            session.end(error)
+
+    async def confirm_ownership(self) -> None:
+        """Write the position. That fails if another broker has taken the topic over."""
+        await done(partial(self._topic.write_state, self._position))
+
+    def _follow(self, first_ordinal: int) -> None:
+        topic = self._topic
+        if topic.closing:
+            return
+        if not topic.policies.mqtt_joins_amq_topic:
+            if count := self._waiting_messages:
+                _log.warning("%s: %d messages will not reach the exchange", topic.name, count)
+            if self._position.ordinal is not None:
+                self._stop()
+                self._position = Forwarded(None)
+                self._write()
+            return
+        if self._position.ordinal is None and self.context.level() >= MQTT_EXCHANGE:
+            self.restore(Forwarded(first_ordinal))
+            self._write()
+        if self._forwarder is None and (ordinal := self._position.ordinal) is not None:
+            self._forwarder = Forwarder(topic, self.context, ordinal, self._advance)
+
+    def _stop(self) -> None:
+        if self._forwarder is not None:
+            self._forwarder.close()
+            self._forwarder = None
+
+    def _advance(self, ordinal: int) -> None:
+        self._position = Forwarded(ordinal)
+        if not self._is_writing:
+            self._write()
+
+    def _write(self) -> None:
+        self._is_writing = True
+        self._topic.write_state(self._position, partial(self._written, self._position))
+
+    def _written(self, position: Forwarded, error: MagnetarError | None) -> None:
+        if error is None:  # otherwise the topic is closing
+            self._is_writing = False
+            self._durable_ordinal = max(self._durable_ordinal, position.ordinal or 0)
+            if position != self._position:
+                self._write()

@@ -1,0 +1,166 @@
+"""Copies the messages of MQTT clients from the log to the queues that `amq.topic` routes to."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, NamedTuple, NoReturn
+
+from broker.api.requests import OffsetOutOfRange
+from broker.features.mqtt.intake import PRODUCER_PREFIX
+from broker.features.mqtt.messages import heading_at, with_content
+from broker.features.mqtt_exchange.conversion import routing_key_of, to_exchange
+from broker.features.queues.backlogs import QueueBacklogs
+from broker.features.queues.context import QueueContext
+from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.values import MQTT_SESSIONS
+from broker.topic.fetching.fetcher import Fetched
+from broker.topic.topic import Topic
+from magnetar.entry import parse_prefix
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    InvalidFrame,
+    NotSupported,
+)
+from magnetar.mqtt_filters import JOINED_EXCHANGE
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.topic import TopicName
+
+READ_BYTES: Final = 64 << 10
+FINISH_POLL_S: Final = 0.002
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Step:
+    """The messages of one read."""
+
+    end_ordinal: int
+    missing: int = 1
+    """The copies that are not stored yet, and one more until all messages are routed."""
+
+
+class _Outgoing(NamedTuple):
+    message: Message
+    whole_key: str
+    qos: int
+
+
+class Forwarder:
+    """Forwards the messages from an ordinal on, each at least once. Creating it starts its task.
+
+    It calls `on_progress` with each ordinal before which the queues have all messages.
+    """
+
+    def __init__(
+        self, topic: Topic, context: QueueContext, ordinal: int, on_progress: Callable[[int], None]
+    ) -> None:
+        name = TopicName.parse(topic.name)
+        self._topic = topic
+        self._namespace = f"{name.tenant}/{name.namespace}"
+        self._clock = context.clock
+        self._owners = context.owners
+        self._on_progress = on_progress
+        self._fetcher = topic.open_fetcher()
+        self._next_ordinal = ordinal
+        self._steps: deque[_Step] = deque()
+        self._backlogs = QueueBacklogs(context, self._namespace, f"{topic.name}: MQTT messages")
+        self._has_messages = asyncio.Event()
+        self._is_paused = False
+        self._task = asyncio.create_task(self._run(), name="MQTT forwarding")
+        self._task.add_done_callback(self._ended)
+
+    def wake(self) -> None:
+        """Read on, because the log has new messages."""
+        self._has_messages.set()
+
+    async def finish(self) -> None:
+        """Route nothing new, and wait until the routed copies are stored or one is refused."""
+        self._is_paused = True
+        while self._steps and not self._backlogs.problem:
+            await self._clock.sleep(FINISH_POLL_S)
+
+    def close(self) -> None:
+        """Stop forwarding, and report no more progress."""
+        self._task.cancel()
+        self._backlogs.close()
+
+    def _ended(self, task: asyncio.Task[NoReturn]) -> None:
+        if not task.cancelled():
+            _log.error("%s: forwarding failed", self._topic.name, exc_info=task.exception())
+            self._topic.fail(ConnectionFailed("forwarding failed; see the owner's log"))
+
+    async def _run(self) -> NoReturn:
+        while True:
+            self._has_messages.clear()
+            first = self._next_ordinal
+            entries, end = await self._backlogs.retry(partial(self._read, first))
+            if end <= first or self._is_paused:
+                await self._has_messages.wait()
+                continue
+            self._next_ordinal, step = end, _Step(end)
+            self._steps.append(step)
+            for fetched in entries:
+                for outgoing in self._messages(fetched, first):
+                    await self._route(outgoing, step)
+            self._stored(step)
+            await yield_to_loop()
+
+    async def _read(self, ordinal: int) -> tuple[list[Fetched], int]:
+        """Return the entries from an ordinal on, and the ordinal after them."""
+        fetcher = self._fetcher
+        if ordinal >= fetcher.end_offset:
+            return [], ordinal
+        try:  # an open transaction holds nothing up, since MQTT clients have none
+            entries = await fetcher.read(ordinal, READ_BYTES, uncompacted=True)
+        except OffsetOutOfRange:
+            start = await fetcher.start_offset()
+            _log.warning(
+                "%s: messages %d to %d were deleted before they reached %s",
+                *(self._topic.name, ordinal, start - 1, JOINED_EXCHANGE),
+            )
+            return [], max(start, ordinal)
+        if entries:
+            size_bytes = sum(len(one.entry.body) for one in entries)
+            fetcher.served(ordinal, entries[-1], size_bytes, uses_rate=False)
+        return entries, fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
+
+    def _messages(self, fetched: Fetched, first: int) -> Iterator[_Outgoing]:
+        """Yield what this cluster's MQTT clients have published, so that nothing comes back."""
+        entry = fetched.entry
+        try:
+            view, indexes = fetched.messages()
+        except (InvalidFrame, InvalidArgument, NotSupported) as error:
+            _log.error("%s: cannot forward %s: %s", self._topic.name, entry.position, error)
+            return
+        is_own = view.header.producer_name.startswith(PRODUCER_PREFIX)
+        if not is_own or parse_prefix(entry.body)[0].origin is not None:
+            return
+        for index in (one for one in indexes if entry.first_ordinal + one >= first):
+            heading, time_ms = heading_at(view, index), entry.append_time_ms
+            message, expires_ms = with_content(heading, view, index, time_ms)
+            if not 0 < expires_ms <= (now_ms := self._clock.wall_ms()):
+                converted = to_exchange(message, time_ms, expires_ms and expires_ms - now_ms)
+                yield _Outgoing(converted, routing_key_of(message.topic), message.qos)
+
+    async def _route(self, outgoing: _Outgoing, step: _Step) -> None:
+        await self._backlogs.until_room()
+        topology = await self._backlogs.retry(partial(self._owners.topology, self._namespace))
+        whole = outgoing.message._replace(routing_key=outgoing.whole_key)
+        queues = [one for one in topology.route(JOINED_EXCHANGE, whole) if one is not MQTT_SESSIONS]
+        self._owners.counters.routed += bool(queues)
+        step.missing += len(queues)
+        for queue in queues:
+            may_drop = not outgoing.qos or bool(queue.incarnation)
+            self._backlogs.add(queue, outgoing.message, partial(self._stored, step), may_drop)
+
+    def _stored(self, step: _Step) -> None:
+        step.missing -= 1
+        while self._steps and not self._steps[0].missing:
+            self._on_progress(self._steps.popleft().end_ordinal)
