@@ -26,7 +26,14 @@ from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
 from bench.many_topics import many_topics
 from bench.memory_rows import many_clients, peak_shaving
-from bench.mqtt_rows import beside_mosquitto, many_devices, many_logins, many_mqtt_topics
+from bench.mqtt_rows import (
+    beside_mosquitto,
+    many_devices,
+    many_logins,
+    many_mqtt_topics,
+    many_retained,
+    retained_reads,
+)
 from bench.noisy_neighbour import noisy_neighbour
 from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
@@ -337,6 +344,8 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "mqtt-devices": many_devices,
     "mqtt-logins": many_logins,
     "mqtt-topics": many_mqtt_topics,
+    "mqtt-retained": many_retained,
+    "mqtt-retained-reads": retained_reads,
     "mqtt-rate": beside_mosquitto,
     "repair": repair,
     "peak-shaving": peak_shaving,

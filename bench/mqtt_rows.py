@@ -1,4 +1,4 @@
-"""Benchmarks of many MQTT devices, many MQTT topics, and QoS 1 beside Mosquitto."""
+"""Benchmarks of many MQTT devices, topics and retained messages, and of QoS 1 beside Mosquitto."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import shutil
 import tempfile
 import time
 from base64 import b64encode
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -21,10 +22,11 @@ from typing import Final
 from bench.magnetar_rows import in_loop, resident_mb
 from bench.one_broker import count_nodes, one_broker
 from bench.peers.servers import mosquitto, run_tool
-from bench.percentiles import Figures
+from bench.percentiles import Figures, latencies_ms
 from bench.profile import processor_s
 from demo.cluster import ROOT, ProcessCluster, magnetar, tree_environment
 from demo.ports import free_port
+from magnetar import Client
 from magnetar.runtime.network import Address
 from magnetar.tokens import Key
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected, packet
@@ -35,6 +37,9 @@ DEVICES: Final = 10_000
 AT_ONCE: Final = 100
 TOPICS: Final = 1_000_000
 WINDOW: Final = 500
+READERS: Final = 200
+READ_EACH: Final = 1_000
+PUBLISH_INTERVAL_S: Final = 0.005
 PUBLISHERS: Final = 100
 ROUNDS: Final = 3
 ROUND_S: Final = 8
@@ -160,6 +165,79 @@ def many_mqtt_topics(outer: ProcessCluster, quick: bool) -> Figures:
 
     with one_broker(outer, "mqtt") as started:
         return in_loop(run(*started))
+
+
+async def _retain(device: Raw, count: int, payload: bytes) -> AsyncIterator[None]:
+    """Retain messages at one site per READ_EACH, all sites in turn. Yield after each window."""
+    for start in range(0, count, WINDOW):
+        for number in range(start, start + WINDOW):
+            meter, site = divmod(number, count // READ_EACH)
+            device.start_publishing(f"site/{site}/meter/{meter}/state", payload, 0, retain=True)
+        assert not await device.publish("last", b"")
+        yield
+
+
+def many_retained(outer: ProcessCluster, quick: bool) -> Figures:
+    """The memory is the highest that was seen. `load_s` lasts until a message is delivered."""
+    count, payload = TOPICS // (QUICK_SHARE if quick else 1), secrets.token_bytes(1_000)
+
+    async def run(cluster: ProcessCluster, address: Address, pid: int) -> Figures:
+        async with connected(address) as device, Client(cluster.service_url) as client:
+            await device.publish("first", b"")
+            before_mb, before_s = resident_mb(pid), processor_s(pid)
+            most_mb = max([resident_mb(pid) async for _ in _retain(device, count, payload)])
+            used_s, began_s = processor_s(pid) - before_s, time.monotonic()
+            await client.admin.topics.unload("mqtt")
+            await device.subscribe("site/0/meter/0/state")
+            assert await device.payloads() == [payload]
+            load_s = time.monotonic() - began_s
+            stats = (await client.admin.topics.stats("mqtt")).mqtt
+            assert stats is not None and stats.retained_messages == count, stats
+            return {
+                "grown_mb": round(max(most_mb, resident_mb(pid)) - before_mb, 1),
+                "load_s": round(load_s, 2),
+                "processor_us_per_message": round(1e6 * used_s / count),
+            }
+
+    with one_broker(outer, "mqtt") as started:
+        return in_loop(run(*started))
+
+
+def retained_reads(outer: ProcessCluster, quick: bool) -> Figures:
+    """The latencies are those of another client's publishes with QoS 1, until all have read."""
+    readers, payload = 10 if quick else READERS, secrets.token_bytes(100)
+
+    async def read_all(address: Address) -> None:
+        async def read(site: int) -> None:
+            async with connected(address) as one:
+                await one.subscribe(f"+/{site}/meter/+/state")
+                for _ in range(READ_EACH):
+                    assert (await one.peek()).retain
+                    await asyncio.sleep(0)
+
+        await asyncio.gather(*map(read, range(readers)))
+
+    async def run(address: Address, pid: int) -> Figures:
+        async with connected(address) as device:
+            async for _ in _retain(device, readers * READ_EACH, payload):
+                pass
+            began_s, before_s, latencies_s = time.monotonic(), processor_s(pid), []
+            # In a thread, so that the publishes do not wait in this process behind the readers.
+            reading = asyncio.create_task(asyncio.to_thread(asyncio.run, read_all(address)))
+            while not reading.done():
+                sent_s = time.monotonic()
+                assert not await device.publish("other", payload)
+                latencies_s.append(time.monotonic() - sent_s)
+                await asyncio.sleep(PUBLISH_INTERVAL_S)
+            await reading
+            used_s = processor_s(pid) - before_s
+            return latencies_ms(latencies_s) | {
+                "read_s": round(time.monotonic() - began_s, 1),
+                "processor_us_per_message": round(1e6 * used_s / readers / READ_EACH),
+            }
+
+    with one_broker(outer, "mqtt") as (_, address, pid):
+        return in_loop(run(address, pid))
 
 
 def go_client() -> Path:

@@ -237,6 +237,14 @@ ROWS: Final = (
         Kind.FEATURE, (Target("added_nodes", maximum=0),), runs=1,
     ),
     Row(
+        "mqtt-retained", "a million MQTT topics retain 1 KB each, and their topic is loaded again",
+        Kind.FEATURE, (Target("grown_mb", maximum=150), Target("load_s", maximum=2)), runs=1,
+    ),
+    Row(
+        "mqtt-retained-reads", "200 wildcard subscribers read 1,000 retained messages each",
+        Kind.FEATURE, (Target("p99_ms", maximum=100),), runs=1,
+    ),
+    Row(
         "mqtt-rate", "100 MQTT devices publish with QoS 1 to a subscriber, beside Mosquitto",
         Kind.FEATURE, (Target("of_mosquitto", minimum=0.5),), runs=1,
     ),

@@ -328,7 +328,11 @@ class MqttLimits:
         200_000, 1, 100_000_000, "The same for all sessions of a topic together."
     )
     retained_bytes: int = setting(
-        64 * MIB, 0, 4_096 * MIB, "Memory for the retained messages of a topic."
+        64 * MIB,
+        0,
+        4_096 * MIB,
+        "Memory for the retained messages of a topic, which are on the bookies. Five eighths are"
+        " for their index, where each takes 24 bytes, and one more per KiB of its size.",
     )
     login_timeout_s: float = setting(
         30.0,

@@ -42,8 +42,9 @@ The logs of a topic:
 - ``state_log``: stores the topic's state, such as consumers' acknowledgements
 - ``schedule_log``, ``schedule_runs``: store the delayed messages
 - ``compacted_store``: stores the compacted messages
+- ``retained_store``: stores the retained MQTT messages
 - ``spill_store``: stores what does not fit into the memory of a temporary queue
-- ``run_writer``: writes a ledger of sorted delayed messages, or of compacted or spilled ones
+- ``run_writer``: writes a ledger of sorted delayed, compacted, retained or spilled messages
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
 - ``warm_start``: prepares a broker to take over a topic quickly
 

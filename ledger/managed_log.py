@@ -26,6 +26,7 @@ from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
+from ledger.retained_store import RetainedStore
 from ledger.schedule_log import ScheduleLog
 from ledger.state_log import StateLog
 from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
@@ -205,6 +206,12 @@ class ManagedLog(LogPositions):
     def compacted_store(self) -> CompactedStore:
         """Return access to the ledgers of the topic's compacted messages."""
         return CompactedStore(
+            self._owned, self._ledgers, lambda: self._policy.quorums, self.update_record
+        )
+
+    def retained_store(self) -> RetainedStore:
+        """Return access to the ledgers of the topic's retained MQTT messages."""
+        return RetainedStore(
             self._owned, self._ledgers, lambda: self._policy.quorums, self.update_record
         )
 

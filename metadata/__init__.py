@@ -23,6 +23,7 @@ Repositories:
 - `ledger_pages`: splits a topic's long ledger list over several nodes
 - `partitioned_topics`: the number of partitions of each topic
 - `compaction`: the part of a topic's record about its compacted messages
+- `retained`: the part of a topic's record about its retained MQTT messages
 - `layouts`: the partitions that the producers of a resized topic use
 - `subscriptions`: subscriptions to several partitions or topics
 - `share_groups`: the configs and topics of Kafka's share groups

@@ -119,6 +119,8 @@ MQTT_FLEETS: Final = 13
 """The format version that adds what MQTT's connections need to outlive their topic's owner."""
 MQTT_EXCHANGE: Final = 13
 """The format version from which a namespace can join MQTT to the exchange `amq.topic`."""
+RETAINED_RUNS: Final = 13
+"""The format version that adds ledgers of retained MQTT messages, and positions in them."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

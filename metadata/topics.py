@@ -27,6 +27,7 @@ from metadata.ledger_pages import (
 from metadata.ledger_pages import LedgerInfo as LedgerInfo
 from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
 from metadata.records import Json, RecordReader, encode_record
+from metadata.retained import NO_RETAINED, RetainedLedgers, decode_retained, encode_retained
 from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import Cancel, KnownVersion, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
@@ -121,6 +122,7 @@ class TopicRecord:
     compaction: Compaction = field(default=NOT_COMPACTED, kw_only=True)
     gaps: Gaps = field(default=NO_GAPS, kw_only=True)
     keeps_limits: bool = field(default=False, kw_only=True)
+    retained: RetainedLedgers = field(default=NO_RETAINED, kw_only=True)
 
     @property
     def has_schedule(self) -> bool:
@@ -141,6 +143,7 @@ class TopicRecord:
         """
         named = (info.ledger_id for info in self.ledgers)
         runs = (*(run.ledger_id for run in self.schedule_runs), *self.compaction.ledgers)
+        runs += self.retained.ledgers
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
 
 
@@ -178,6 +181,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["compaction"] = encode_compaction(record.compaction)
     if record.gaps != NO_GAPS:
         fields["gaps"] = encode_gaps(record.gaps)
+    if record.retained != NO_RETAINED:
+        fields["retained"] = encode_retained(record.retained)
     fields |= _encode_schedule(record)
     if not record.pages:
         return encode_record(fields, record.unknown_fields)
@@ -219,6 +224,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     marks = tuple(map(decode_mark, reader.items("layout_marks")))
     compaction = decode_compaction(reader.take("compaction"))
     gaps, keeps_limits = decode_gaps(reader.take("gaps")), reader.flag("keeps_limits")
+    retained = decode_retained(reader.take("retained"))
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -243,6 +249,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         compaction=compaction,
         gaps=gaps,
         keeps_limits=keeps_limits,
+        retained=retained,
     )
 
 

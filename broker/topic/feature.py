@@ -95,6 +95,9 @@ class TopicFeature:
     def messages_erased(self) -> None:
         """Forget the messages that it has read, because compaction may have erased some."""
 
+    async def truncated(self) -> None:
+        """Give up what it has lost, because the topic is being truncated."""
+
     def maintain(self) -> None:
         """Do periodic work. Retention runs afterwards."""
 

@@ -840,6 +840,8 @@ class Topic:
         If `last_ledger` is given, messages in later ledgers are kept.
         """
         self.refuse_if_closing()
+        for feature in self.features:
+            await feature.truncated()
         if last_ledger is None:
             last_ledger = await close_ledgers(self.log)
         if last_ledger is None:

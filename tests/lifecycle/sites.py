@@ -20,6 +20,7 @@ from broker.settings import (
     ForwarderLimits,
     GatewayLimits,
     GroupLimits,
+    MqttLimits,
     ReplicationLimits,
     RocketMqLimits,
 )
@@ -247,6 +248,7 @@ class Site:
             groups=GroupLimits(initial_rebalance_delay_s=0, consumer_heartbeat_interval_s=0.3),
             amqp_port=ports["amqp"].port,
             mqtt_port=ports["mqtt"].port,
+            mqtt=MqttLimits(retained_bytes=16 << 10),
             rocketmq_port=0,
             rocketmq=RocketMqLimits(check_after_s=0, check_interval_s=0.05),
             pulsar_port=0 if self.has_pulsar_port else None,

@@ -40,6 +40,7 @@ from metadata.restorations import (
     decode_restorations,
     encode_restorations,
 )
+from metadata.retained import RetainedLedgers, RetainedRun
 from metadata.revoked_tokens import (
     RevokedTokensRecord,
     decode_revoked_tokens,
@@ -134,6 +135,17 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             compaction=Compaction(
                 CompactedRun(LedgerId(50), 3, 9_000, 70, 5, 200, (42, 8), (42, 7, 1), 1 << 40),
                 251, LedgerId(52),
+            ),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "topic_retained": (
+        replace(
+            TOPIC,
+            retained=RetainedLedgers(
+                (RetainedRun(LedgerId(60), 9, 1 << 33, 8, 700, 700, 16_800),
+                 RetainedRun(LedgerId(62), 3, 200, 2, 2, -1, -24)),
+                1 << 40, (LedgerId(63),),
             ),
         ),
         encode_topic, decode_topic,

@@ -187,6 +187,7 @@ class MetadataAudit:
                 *topic.state_ledgers,
                 *topic.schedule_ledgers,
                 *topic.compaction.ledgers,
+                *topic.retained.ledgers,
                 *(run.ledger_id for run in topic.schedule_runs),
             }
             if ledger.ledger_id in listed:

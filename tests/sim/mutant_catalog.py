@@ -1792,6 +1792,26 @@ CATALOG: tuple[Mutant, ...] = (
         workload="mqtt_exchange",
     ),
     _mutant(
+        "mqtt_run_covers_later_changes",
+        "T8: a run claims the changes that were made while it was written",
+        (
+            "broker/features/mqtt/retained/storage.py",
+            "self._writing_below if recent else 0",
+            "self._store.routed_ordinal if recent else 0",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_retained_follows_live",
+        "T8: a live message overtakes its topic's older retained message",
+        (
+            "broker/features/mqtt/retained/reader.py",
+            "if copy is None or copy.queued.ordinal >= live.ordinal:",
+            "if True:",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
         "half_rollback_unconditional",
         "H2: a rollback cancels a message whose commit was stored while the rollback waited",
         (

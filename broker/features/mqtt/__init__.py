@@ -20,6 +20,7 @@ reasons.
 - `messages`: their form in a batch.
 - `routing`: matches the log's messages with the subscriptions.
 - `delivery`: sends queued messages, and handles their acknowledgements.
+- `retained`: stores the retained messages, and reads them for new subscriptions.
 - `journal`: writes changes, and holds back what depends on them.
 - `store`, `records`: the stored sessions and retained messages. `stats` reports them.
 - `skipped`: the times offline of a session that lags.

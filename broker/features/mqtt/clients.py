@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -28,7 +28,8 @@ from broker.features.mqtt.reserved_topics import (
     is_reserved,
     reserved_refusal,
 )
-from broker.features.mqtt.store import MqttSession, MqttStore, retained_size
+from broker.features.mqtt.retained.limit import RetainedLimit
+from broker.features.mqtt.store import MqttSession, MqttStore
 from broker.features.mqtt.subscribing import Subscribing
 from broker.topic.on_done import OnDone
 from magnetar.abridge import quoted
@@ -80,8 +81,7 @@ class Clients:
         self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
         self._successors: dict[MqttSession, list[tuple[RemoteConnection, Event]]] = {}
         """The CONNECTs that wait for the end of a session's connection at another broker."""
-        self._reserved: Counter[str] = Counter()
-        self._reserved_bytes = 0
+        self._retained_limit = RetainedLimit(store.retained, context)
 
     @property
     def has_deadlines(self) -> bool:
@@ -333,7 +333,7 @@ class Clients:
         elif opened.will:
             will = Message.FromString(opened.will)
             will.is_will = True
-            if (refusal := self._retain_refusal(will)) is not None:
+            if (refusal := self._retained_limit.refusal(will)) is not None:
                 client_id, will.retain = quoted(opened.client_id), False
                 _log.warning("the will of MQTT client %s is not retained: %s", client_id, refusal)
             self._store_message(session, will, partial(self._will_stored, session))
@@ -374,7 +374,12 @@ class Clients:
         refusal = self._name_refusal(topic) if topic[0] == "$" else None
         refusal = refusal or self._intake.add_producer(connection)
         if refusal is None and message.retain:
-            refusal = self._retain_refusal(message)
+            refusal = self._retained_limit.refusal(message)
+            if refusal is not None and not message.qos:  # no client repeats it, so it goes out live
+                self._counters.refused_messages += 1
+                message.retain = False
+                self._store_message(session, message, lambda error: respond(error or refusal))
+                return
         if refusal is not None:
             self._counters.refused_messages += 1
             respond(refusal)
@@ -386,33 +391,6 @@ class Clients:
             return delay_refusal(topic)
         return reserved_refusal(topic) if is_reserved(topic) else None
 
-    def _growth_bytes(self, message: Message) -> int:
-        """Return what a message adds to the retained ones, and to those that are being stored."""
-        if not (message.retain and message.payload):
-            return 0
-        topic, old = message.topic, self._store.retained.get(message.topic)
-        used_bytes = self._reserved[topic] + (retained_size(topic, len(old.message)) if old else 0)
-        return max(retained_size(topic, message.ByteSize()) - used_bytes, 0)
-
-    def _reserve(self, topic: str, size_bytes: int) -> None:
-        self._reserved_bytes += size_bytes
-        self._reserved[topic] += size_bytes
-        if not self._reserved[topic]:
-            del self._reserved[topic]
-
-    def _retain_refusal(self, message: Message) -> Refusal | None:
-        added_bytes, limit = self._growth_bytes(message), self._limits.retained_bytes
-        if (
-            not added_bytes
-            or self._store.retained_bytes + self._reserved_bytes + added_bytes <= limit
-        ):
-            return None
-        return Refusal(
-            Reason.QUOTA_EXCEEDED,
-            f"limit of retained messages reached ({limit:,} bytes per topic; setting"
-            " mqtt.retained_bytes); remove some with empty messages",
-        )
-
     def _store_message(self, session: MqttSession, message: Message, on_done: OnDone) -> None:
         client_id, message.session = session.opened.client_id, session.id
         if (busy := self._busy.get(client_id)) is None:
@@ -420,12 +398,12 @@ class Clients:
         busy.messages += 1
         if message.packet_id:
             busy.repeats[message.packet_id] = []
-        if added_bytes := self._growth_bytes(message):
-            self._reserve(message.topic, added_bytes)
+        if added_bytes := self._retained_limit.growth_bytes(message):
+            self._retained_limit.reserve(message.topic, added_bytes)
 
         def routed(error: MagnetarError | None) -> None:
             if added_bytes:
-                self._reserve(message.topic, -added_bytes)
+                self._retained_limit.reserve(message.topic, -added_bytes)
             self._counters.refused_messages += error is not None
             busy.messages -= 1
             on_done(error)

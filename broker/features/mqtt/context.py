@@ -14,6 +14,7 @@ from broker.topic.on_done import OnDone
 from broker.topic.publishing.publishing import Publishing
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.state_records import StateRecord
+from broker.topic.topic_state import TopicState
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -29,6 +30,7 @@ class MqttHost(Protocol):
     policies: TopicPolicies
     publishing: Publishing
     standby: str
+    state: TopicState
 
     @property
     def name(self) -> str: ...

@@ -18,6 +18,7 @@ from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.records import HandedOff
+from broker.features.mqtt.retained.storage import RetainedStorage
 from broker.features.mqtt.routing import Routing
 from broker.features.mqtt.store import MqttStore
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
@@ -42,6 +43,7 @@ class MqttCoordinator:
         self._journal = journal = Journal(host, store)
         self._delivery = delivery = Delivery(host, store, context, journal, self.commit)
         self._routing = Routing(host, store, context, journal, delivery)
+        self.retained = retained = RetainedStorage(host, store, context, journal)
         self.intake = Intake(host, context, self._report)
         self.clients = Clients(store, context, journal, delivery, self.intake, self.commit)
         self.links: dict[BrokerLink, None] = {}
@@ -54,6 +56,10 @@ class MqttCoordinator:
             self._spawn(self.intake.run(), "MQTT intake"),
             self._spawn(self._route(host.log.end_ordinal), "MQTT routing"),
             self._spawn(self._read_for_sessions(), "MQTT reads"),
+            self._spawn(
+                delivery.reader.run(host.name, retained, delivery.resume), "retained reads"
+            ),
+            *(self._spawn(one, "retained messages") for one in retained.tasks()),
             self._spawn(self.clients.subscribing.system_topics.run(self.commit), "MQTT figures"),
         ]
 
@@ -98,7 +104,7 @@ class MqttCoordinator:
             return
         if not self.connections:
             self.intake.close_if_idle()
-        self.clients.subscribing.remove_expired_retained()
+        self.retained.maintain()
         self._journal.commit(always_write=self._store.durable_ordinal < self._store.routed_ordinal)
 
     async def hand_off(self) -> None:
@@ -196,6 +202,7 @@ class MqttCoordinator:
             self._has_messages.clear()
             end = fetcher.readable_end(True)
             try:
+                await self.retained.until_room()
                 has_more = await self._routing.route_next() and self._store.routed_ordinal < end
             except MagnetarError as error:
                 await self._wait_after(error)
@@ -206,6 +213,7 @@ class MqttCoordinator:
                     self._is_loaded.set()
                     self.clients.loaded()
             self._report()
+            self.retained.wake()
             await (yield_to_loop() if has_more else self._has_messages.wait())
 
     async def _read_for_sessions(self) -> NoReturn:

@@ -9,7 +9,7 @@ from itertools import chain, islice
 from typing import Final
 
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.events_pb2 import Event, Message
+from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
@@ -22,6 +22,7 @@ from broker.features.mqtt.records import (
     Sent,
     TakenBack,
 )
+from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
@@ -38,6 +39,13 @@ MAX_PACKET_ID: Final = 0xFFFF
 
 class _NotCached(Exception):
     pass
+
+
+def _free_packet_id(session: MqttSession) -> int:
+    packet_id = session.last_packet_id % MAX_PACKET_ID + 1
+    while packet_id in session.in_flight:
+        packet_id = packet_id % MAX_PACKET_ID + 1
+    return packet_id
 
 
 class Delivery:
@@ -61,6 +69,7 @@ class Delivery:
         self._counters = context.counters
         self._level = context.level
         self._journal = journal
+        self.reader = RetainedReader(store, context, journal)
         self.online: dict[MqttSession, RemoteConnection] = {}
         self.suspended: dict[MqttSession, None] = {}
         """The sessions that have no connection at this owner, but may have one at their broker."""
@@ -88,7 +97,7 @@ class Delivery:
         traffic = self._store.traffic
         traffic.connects += 1
         traffic.max_connections = max(traffic.max_connections, len(self.online))
-        host, turn = self._host, partial(self._resume, session)
+        host, turn = self._host, partial(self.resume, session)
         self._throttles[session] = DispatchThrottle(
             host.dispatch_rates, host.policies, self._clock, turn
         )
@@ -148,7 +157,8 @@ class Delivery:
         for throttle in self._throttles.values():
             throttle.close()
 
-    def _resume(self, session: MqttSession) -> None:
+    def resume(self, session: MqttSession) -> None:
+        """Send to a session that had to wait, and commit."""
         self.wake(session)
         self._commit()
 
@@ -187,11 +197,10 @@ class Delivery:
             if not one.is_retained_copy and one.ordinal not in self._cache
         ]
 
-    def _content(self, queued: Queued) -> Stored | None:
-        """Return a message, or None if it is gone. Raises _NotCached."""
-        if queued.is_retained_copy:  # if it was replaced, the session gets the new one anyway
-            retained = self._store.retained_by_ordinal.get(queued.ordinal)
-            stored = retained and Stored(Message.FromString(retained.message), retained.expires_ms)
+    def _content(self, session: MqttSession, queued: Queued, packet_id: int = 0) -> Stored | None:
+        """Return a message, or None if it is gone. Raises _NotCached or Postponed."""
+        if queued.is_retained_copy:
+            stored = self.reader.content(session, queued, packet_id)
         elif queued.ordinal not in self._cache:
             raise _NotCached
         else:
@@ -199,6 +208,15 @@ class Delivery:
             self._counters.deleted_messages += stored is None
             self._store.traffic.dropped += stored is None
         return stored
+
+    def _topic_of(self, queued: Queued) -> str:
+        """Return the topic of a live message, or "" if it is gone. Raises _NotCached."""
+        if queued.is_retained_copy:
+            return ""
+        if queued.ordinal not in self._cache:
+            raise _NotCached
+        stored = self._cache[queued.ordinal][0]
+        return stored.message.topic if stored else ""
 
     # --- sending
 
@@ -245,6 +263,12 @@ class Delivery:
                     self._resend(connection, session, next(iter(connection.resend)))
                 elif connection.resend:
                     break
+                elif session.retained is not None and (copy := self._next_copy(session, has_room)):
+                    if (copy.queued.qos and not has_room) or (
+                        throttle.queues and not throttle.admits()
+                    ):
+                        break
+                    self._send_copy(connection, session, copy)
                 elif not session.queue:
                     if session.lagging_from is not None:
                         self._needs_log(session)
@@ -257,26 +281,42 @@ class Delivery:
                     break
         except _NotCached:
             self._needs_log(session)
+        except Postponed:
+            pass
         return False
+
+    def _next_copy(self, session: MqttSession, has_room: bool) -> Copy | None:
+        if not session.queue and session.lagging_from is not None:
+            self._needs_log(session)
+        has_shared = any(x.queue or x.lagging_from is not None for x in self._groups(session))
+        copy = self.reader.next_copy(session, self._topic_of, has_shared)
+        if copy is None and has_shared and has_room and not session.queue:
+            self.reader.offer_to_shared(session)
+        return copy
+
+    def _send_copy(self, connection: RemoteConnection, session: MqttSession, copy: Copy) -> None:
+        packet_id = _free_packet_id(session) if copy.queued.qos else 0
+        self.reader.sent(session, copy, packet_id)
+        self._publish(connection, session, copy.queued, copy.stored, packet_id)
 
     def _send_next(self, connection: RemoteConnection, session: MqttSession) -> None:
         queued, packet_id = session.queue[0], 0
-        stored = self._content(queued)
+        stored = self._content(session, queued)
+        if session.retained is not None:
+            self.reader.live_sent(session)
         if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
             self._counters.expired_messages += 1
             self._store.traffic.dropped += 1
             stored = None
         if stored is not None and queued.qos:
-            packet_id = session.last_packet_id % MAX_PACKET_ID + 1
-            while packet_id in session.in_flight:
-                packet_id = packet_id % MAX_PACKET_ID + 1
+            packet_id = _free_packet_id(session)
         self._journal.change(Sent(session.id, packet_id), session.keeps(queued))
         if stored is not None:
             self._publish(connection, session, queued, stored, packet_id)
 
     def _resend(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> None:
         queued = session.in_flight[packet_id]
-        stored = queued and self._content(queued)
+        stored = queued and self._content(session, queued, packet_id)
         del connection.resend[packet_id]
         if queued and stored:
             self._publish(connection, session, queued, stored, packet_id).is_duplicate = True

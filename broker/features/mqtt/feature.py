@@ -30,7 +30,7 @@ class Mqtt(TopicFeature):
     def __init__(self, topic: Topic, context: MqttContext) -> None:
         self._topic = topic
         self._context = context
-        self.store = MqttStore(topic.log.stable_ordinal)
+        self.store = MqttStore(topic.log.stable_ordinal, topic.log.managed.record.retained)
         self.coordinator: MqttCoordinator | None = None
         self._has_records = False
         self._slowest: Hold | None = None
@@ -52,12 +52,14 @@ class Mqtt(TopicFeature):
         return 0 if self.coordinator is None else self.coordinator.consumers
 
     def stats(self) -> MqttStats:
-        problem = "" if self.coordinator is None else self.coordinator.problem
+        running = self.coordinator
+        problem = "" if running is None else running.problem or running.retained.problem
         return mqtt_stats(self.store, self._topic.log.gaps, self.connections, problem)
 
     def restore(self, record: MqttChanged) -> None:
         if not self._has_records:
-            self._has_records, self.store = True, MqttStore(record.routed_ordinal)
+            retained = self._topic.log.managed.record.retained
+            self._has_records, self.store = True, MqttStore(record.routed_ordinal, retained)
         self.store.restore(record)
 
     def snapshot(self) -> list[MqttChanged]:
@@ -65,7 +67,7 @@ class Mqtt(TopicFeature):
 
     @property
     def used_below(self) -> int:
-        return self.store.routed_ordinal
+        return max(self.store.routed_ordinal, self.store.retained.covered)
 
     def holds(self) -> Iterator[Hold]:
         yield self._slowest or self._find_slowest()
@@ -95,8 +97,12 @@ class Mqtt(TopicFeature):
 
     @property
     def prevents_deletion(self) -> str:
-        count = len(self.store.retained_by_ordinal)
+        count = self.store.retained.messages
         return f"it has {count:,} retained MQTT messages" if count else ""
+
+    @staticmethod
+    def is_needed(topic: Topic) -> bool:
+        return bool(topic.log.managed.record.retained.ledgers)
 
     def loaded(self) -> None:
         self.open_coordinator()
@@ -112,6 +118,10 @@ class Mqtt(TopicFeature):
     def messages_erased(self) -> None:
         if self.coordinator is not None:
             self.coordinator.read_again()
+
+    async def truncated(self) -> None:
+        if self.coordinator is not None:
+            await self.coordinator.retained.forget_lost()
 
     def maintain(self) -> None:
         if self.coordinator is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
@@ -100,6 +101,13 @@ class Journal:
             _send(outgoing)
         elif outgoing:
             self._waiting[-1].append(outgoing)
+
+    async def until_durable(self) -> None:
+        """Commit, and wait until all changes and the routed ordinal are durable."""
+        is_durable = asyncio.Event()
+        self._after_changes[lambda _events: is_durable.set()] = Events()
+        self.commit(always_write=True)
+        await is_durable.wait()
 
     def _written(self, routed_ordinal: int, error: MagnetarError | None) -> None:
         if error is None:  # otherwise the topic is closing, and the events wait for good

@@ -160,6 +160,54 @@ class HandedOff(NamedTuple):
     session: int = 0
 
 
+class Reading(NamedTuple):
+    """Starts a subscription's read of the retained messages, or moves its position."""
+
+    session: int
+    filter: str
+    next_key: str
+    below: int
+    """The messages from this ordinal on reach the session live."""
+
+
+class SentAhead(NamedTuple):
+    """A read has sent the message of a topic that its position has not reached."""
+
+    session: int
+    filter: str
+    key: str
+
+
+class ReadEnded(NamedTuple):
+    session: int
+    filter: str
+
+
+class RetainedSent(NamedTuple):
+    """A retained message is in flight, without having been queued."""
+
+    session: int
+    packet_id: int
+    ordinal: int
+    qos: int
+    identifiers: bytes
+    key: str
+
+
+class Missing(NamedTuple):
+    """From this ordinal on, a reading session stops or resumes getting messages with QoS 0."""
+
+    session: int
+    ordinal: int
+
+
+class CopyNamed(NamedTuple):
+    """The key of a retained message that was queued by its ordinal, and is moving to a run."""
+
+    ordinal: int
+    key: str
+
+
 MqttChange = (
     Opened
     | Ended
@@ -179,6 +227,12 @@ MqttChange = (
     | QueueCleared
     | KeptQueued
     | HandedOff
+    | Reading
+    | SentAhead
+    | ReadEnded
+    | RetainedSent
+    | Missing
+    | CopyNamed
 )
 """The position of each type here is its stored number, so new types go last."""
 

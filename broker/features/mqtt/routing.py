@@ -141,6 +141,8 @@ class Routing:
         matching = store.subscribers.filters_for(heading.topic)
         for session, queued in _matches(matching, found).items():
             is_owed = queued.qos > 0 or not store.is_offline(session)
+            if session.retained is not None and heading.retain and not queued.qos:
+                self._delivery.reader.note_live(session, found.ordinal, not is_owed)
             if session.lagging_from is not None:
                 if not queued.qos:
                     self._note_skipping(session, found.ordinal, not is_owed)

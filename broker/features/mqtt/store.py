@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final
@@ -11,20 +11,26 @@ from typing import Final
 from broker.features.mqtt.records import (
     Acknowledged,
     Attached,
+    CopyNamed,
     Ended,
     HandedOff,
     KeptQueued,
     Lagging,
+    Missing,
     MqttChange,
     MqttChanged,
     Numbered,
     Opened,
     QueueCleared,
     Queued,
+    ReadEnded,
+    Reading,
     Received,
     Released,
     Retained,
+    RetainedSent,
     Sent,
+    SentAhead,
     Skipping,
     Subscribed,
     TakenBack,
@@ -32,16 +38,19 @@ from broker.features.mqtt.records import (
     changes_in,
     records_of,
 )
+from broker.features.mqtt.retained.positions import Position, Positions
+from broker.features.mqtt.retained.table import RetainedTable
 from broker.features.mqtt.skipped import Skipped, from_ordinal, with_bound
 from broker.features.mqtt.topic_tree import TopicTree
 from magnetar.mqtt_filters import SHARE_PREFIX
+from metadata.retained import NO_RETAINED, RetainedLedgers
 
 GROUP_PREFIX: Final = "\0"
 """Begins the client id of a shared subscription's own session. No client can have such an id."""
-RETAINED_OVERHEAD_BYTES: Final = 300
-"""About the memory of one level of a retained message's topic."""
+_NO_READS: Final[Mapping[str, Position]] = {}
 
 Subscribers = dict["MqttSession", Subscribed]
+ReadChange = Reading | SentAhead | ReadEnded | RetainedSent | Missing
 
 
 class MqttSession:
@@ -59,6 +68,7 @@ class MqttSession:
         "opened",
         "queue",
         "received",
+        "retained",
         "shares",
         "skipped",
         "subscriptions",
@@ -77,6 +87,8 @@ class MqttSession:
         self.in_flight: dict[int, Queued | None] = {}
         """The sent messages by packet id. A released one is None."""
         self.received: set[int] = set()
+        self.retained: Positions | None = None
+        """None unless it is reading retained messages, or has some in flight."""
         self.lagging_from: int | None = None
         self.skipped: Skipped = ()
         self.was_taken_from = False
@@ -93,6 +105,17 @@ class MqttSession:
     def is_durable(self) -> bool:
         """Whether the next owner must know its subscriptions and its messages."""
         return self.attached is not None or self.opened.expiry_s > 0
+
+    @property
+    def reading(self) -> Mapping[str, Position]:
+        """The unfinished reads of retained messages, by their filters."""
+        return _NO_READS if self.retained is None else self.retained.by_filter
+
+    def forget_retained(self, packet_id: int) -> None:
+        """Forget the topic of a retained message that will not be sent again, if it is one."""
+        if self.retained is not None:
+            self.retained.in_flight.pop(packet_id, None)
+            self.retained = self.retained or None
 
     @property
     def share(self) -> str:
@@ -132,6 +155,8 @@ class MqttSession:
         if not self.is_durable:
             return
         yield from self.subscriptions.values()
+        if self.retained is not None:
+            yield from self.retained.snapshot(self.id)
         yield from (Received(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
@@ -151,10 +176,6 @@ class MqttSession:
         self.attached = change
 
 
-def retained_size(topic: str, message_bytes: int) -> int:
-    return message_bytes + 2 * len(topic) + RETAINED_OVERHEAD_BYTES * (topic.count("/") + 1)
-
-
 @dataclass(slots=True)
 class MqttTraffic:
     """A topic's counts since this owner has loaded it. The bytes are those of payloads."""
@@ -172,7 +193,7 @@ class MqttTraffic:
 class MqttStore:
     """It also holds the messages that are never written; see `MqttSession.keeps`."""
 
-    def __init__(self, routed_ordinal: int = 0) -> None:
+    def __init__(self, routed_ordinal: int = 0, retained: RetainedLedgers = NO_RETAINED) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal
         self.traffic = MqttTraffic()
         self.sessions: dict[int, MqttSession] = {}
@@ -180,9 +201,9 @@ class MqttStore:
         self.subscribers: TopicTree[Subscribers] = TopicTree()
         self.members: dict[str, Subscribers] = {}
         """The members of each shared subscription. Only its own session is in `subscribers`."""
-        self.retained: TopicTree[Retained] = TopicTree()
-        self.retained_by_ordinal: dict[int, Retained] = {}
-        self.retained_bytes = self.queued_messages = self.last_session_id = 0
+        self.retained = RetainedTable(retained)
+        self._copied_keys: dict[int, str] = {}
+        self.queued_messages = self.last_session_id = 0
         self.stranded: dict[int, dict[MqttSession, None]] = {}
         """By a shared subscription's session id, the offline sessions that have its messages."""
         self.newly_stranded: dict[int, None] = {}
@@ -211,14 +232,19 @@ class MqttStore:
 
     def snapshot(self) -> list[MqttChanged]:
         sessions = chain.from_iterable(one.snapshot() for one in self.sessions.values())
-        changes = chain(sessions, self.retained_by_ordinal.values())
+        changes = chain(sessions, self.retained.snapshot())
+        if self._copied_keys:
+            self._copied_keys = dict(names := self.name_copies())
+            changes = chain(changes, names)
         if (last := self.last_session_id) and last not in self.sessions:  # no id is used twice
             changes = chain(changes, (Opened(last, GROUP_PREFIX, "", 0), Ended(last)))
         return records_of(self.routed_ordinal, changes)
 
     def apply(self, change: MqttChange) -> None:
         if isinstance(change, Retained):
-            self._retain(change)
+            self.retained.apply(change)
+        elif isinstance(change, CopyNamed):
+            self._copied_keys[change.ordinal] = change.key
         elif (session := self.sessions.get(change.session)) is not None:
             self._apply_to(session, change)
         elif isinstance(change, Opened):
@@ -243,8 +269,10 @@ class MqttStore:
             case Acknowledged():
                 session.in_flight.pop(change.packet_id, None)
                 session.deliveries.pop(change.packet_id, None)
+                session.forget_retained(change.packet_id)
             case Released():
                 session.in_flight[change.packet_id] = None
+                session.forget_retained(change.packet_id)
             case Received():
                 received = session.received
                 (received.add if change.is_stored else received.discard)(change.packet_id)
@@ -276,6 +304,8 @@ class MqttStore:
                 session.last_packet_id, session.was_taken_from = change.last_packet_id, True
                 if change.group:
                     self._take_back(session, self.sessions[change.group])
+            case Reading() | SentAhead() | ReadEnded() | RetainedSent() | Missing():
+                self._read(session, change)
             case Ended():
                 self._update_stranded(session, False)
                 self.stranded.pop(session.id, None)
@@ -324,6 +354,8 @@ class MqttStore:
             subscribers[session] = change
 
     def _unsubscribe(self, session: MqttSession, topic_filter: str) -> None:
+        if topic_filter in session.reading:
+            self._read(session, ReadEnded(session.id, topic_filter))
         del session.subscriptions[topic_filter]
         if topic_filter.startswith(SHARE_PREFIX) and not session.share:
             del self.members[topic_filter][session], session.shares[topic_filter]
@@ -334,12 +366,30 @@ class MqttStore:
             if not subscribers:
                 self.subscribers.remove(topic_filter)
 
-    def _retain(self, change: Retained) -> None:
-        if (old := self.retained.get(change.topic)) is not None:
-            self.retained.remove(old.topic)
-            del self.retained_by_ordinal[old.ordinal]
-            self.retained_bytes -= retained_size(old.topic, len(old.message))
-        if change.message:
-            self.retained.put(change.topic, change)
-            self.retained_by_ordinal[change.ordinal] = change
-            self.retained_bytes += retained_size(change.topic, len(change.message))
+    def _read(self, session: MqttSession, change: ReadChange) -> None:
+        positions = session.retained or Positions()
+        if isinstance(change, RetainedSent):
+            packet_id, fields = change.packet_id, (change.ordinal, change.qos, True)
+            if packet_id not in session.in_flight:  # a snapshot has numbered it already
+                session.last_packet_id = packet_id
+                session.last_delivery = session.deliveries[packet_id] = session.last_delivery + 1
+            session.in_flight[packet_id] = Queued(session.id, *fields, change.identifiers, True)
+            positions.in_flight[packet_id] = change
+        elif isinstance(change, Missing):
+            positions.miss(change.ordinal)
+        elif change.filter in session.subscriptions:
+            positions.apply(change)
+        session.retained = positions or None
+
+    def _copied_ordinals(self) -> dict[int, None]:
+        pending = (chain(x.in_flight.values(), x.queue) for x in self.sessions.values())
+        return {x.ordinal: None for x in chain.from_iterable(pending) if x and x.is_retained_copy}
+
+    def copied_key(self, ordinal: int) -> str | None:
+        """Return the key of a retained message that a queue names by its ordinal, if known."""
+        return self.retained.keys_by_ordinal.get(ordinal) or self._copied_keys.get(ordinal)
+
+    def name_copies(self) -> list[CopyNamed]:
+        """Return the changes that keep `copied_key` working when the messages are in runs."""
+        keys = ((one, self.copied_key(one)) for one in self._copied_ordinals())
+        return [CopyNamed(ordinal, key) for ordinal, key in keys if key]

@@ -7,11 +7,12 @@ from typing import Final
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.delivery import Delivery
-from broker.features.mqtt.events_pb2 import Event, Filter, Message
+from broker.features.mqtt.events_pb2 import Event, Filter
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import Ended, Opened, Queued, Retained, Subscribed, Unsubscribed
+from broker.features.mqtt.records import Ended, Opened, Queued, Subscribed, Unsubscribed
+from broker.features.mqtt.retained.limit import uses_runs
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.features.mqtt.system_topics import SystemTopics
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share
@@ -22,14 +23,14 @@ IF_NEW: Final = 1
 
 
 class Subscribing:
-    """Changes the subscriptions of sessions, and queues the retained messages for new ones."""
+    """Changes the subscriptions of sessions, and starts the retained messages for new ones."""
 
     def __init__(
         self, store: MqttStore, context: MqttContext, journal: Journal, delivery: Delivery
     ) -> None:
         self._store = store
         self._limits = context.limits
-        self._clock = context.clock
+        self._context = context
         self._journal = journal
         self._delivery = delivery
         self.system_topics = SystemTopics(store, context, journal, delivery)
@@ -57,20 +58,25 @@ class Subscribing:
                 self.system_topics.subscribed(session, one, is_new)
             self._delivery.count_consumer(session)
         self._delivery.wake(session)
+        if session.reading:  # before the client's next request, which may unsubscribe
+            self._delivery.flush()
 
     def _add(self, session: MqttSession, wanted: Filter) -> int:
         """Return the granted QoS, or the reason of a refusal."""
         store, limits, name = self._store, self._limits, wanted.filter
         known, is_shared = session.subscriptions.get(name), name.startswith(SHARE_PREFIX)
         is_new_group = is_shared and GROUP_PREFIX + name not in store.by_client
-        retained = []
-        if not is_shared and wanted.retain_handling in ((ALWAYS,) if known else (ALWAYS, IF_NEW)):
+        identifiers, retained = wanted.identifier.to_bytes(4) if wanted.identifier else b"", []
+        reads = not is_shared and wanted.retain_handling in (
+            (ALWAYS,) if known else (ALWAYS, IF_NEW)
+        )
+        if reads and not uses_runs(store.retained, self._context):
             if len(session.queue) > limits.queued_per_topic:  # before the search, which is costly
                 return Reason.QUOTA_EXCEEDED
-            now_ms = self._clock.wall_ms()
-            retained = [
-                x for x in store.retained.topics_for(name) if not 0 < x.expires_ms <= now_ms
-            ]
+            reads, retained = (
+                False,
+                self._delivery.reader.copies(session, name, wanted.qos, identifiers),
+            )
         if (
             (known is None and len(session.subscriptions) >= limits.max_subscriptions)
             or (is_new_group and len(store.sessions) >= limits.max_sessions)
@@ -88,10 +94,9 @@ class Subscribing:
             )
         options = wanted.qos, wanted.no_local, wanted.keeps_retain, wanted.identifier
         self._journal.change(Subscribed(session.id, name, *options, first), session.is_durable)
-        identifiers = wanted.identifier.to_bytes(4) if wanted.identifier else b""
-        for one in retained:
-            qos = min(wanted.qos, Message.FromString(one.message).qos)
-            copy = Queued(session.id, one.ordinal, qos, True, identifiers, is_retained_copy=True)
+        if reads:
+            self._delivery.reader.start(session, name)
+        for copy in retained:
             self._delivery.queue(session, copy)
         return wanted.qos
 
@@ -118,12 +123,6 @@ class Subscribing:
         self._journal.change(Ended(session.id))
         for one in filters:
             self.end_if_unused(one)
-
-    def remove_expired_retained(self) -> None:
-        now_ms = self._clock.wall_ms()
-        retained = self._store.retained_by_ordinal.values()
-        for one in [one for one in retained if 0 < one.expires_ms <= now_ms]:
-            self._journal.change(Retained(one.topic))
 
 
 def _earlier_results(session: MqttSession, request: Event) -> Iterator[Filter]:

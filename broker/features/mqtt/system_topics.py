@@ -144,7 +144,7 @@ class SystemTopics:
         sessions = [one for one in store.sessions.values() if not one.share]
         offline = sum(one.opened.offline_ms != 0 for one in sessions)
         shared = sum(map(len, store.members.values()))
-        retained = len(store.retained_by_ordinal)
+        retained = store.retained.messages
         figures: dict[str, object] = {
             "version": f"magnetar version {__version__}",
             "uptime": f"{int(self._clock.monotonic_s() - self._started_s)} seconds",

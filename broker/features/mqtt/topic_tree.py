@@ -1,15 +1,14 @@
-"""Finds the filters that match an MQTT topic, or the topics that match a filter."""
+"""Finds the filters that match an MQTT topic."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
 
 class TopicTree(Generic[Value]):
-    """A mapping whose keys are either all topics or all filters. It has a node per level."""
+    """A mapping whose keys are topic filters. It has a node per level."""
 
     __slots__ = ("_children", "_value")
 
@@ -67,19 +66,3 @@ class TopicTree(Generic[Value]):
             found += nodes
             found += [node._children["#"] for node in nodes if "#" in node._children]
         return [node._value for node in found if node._value is not None]
-
-    def topics_for(self, topic_filter: str) -> Iterator[Value]:
-        """Yield the values of the topics that match a filter."""
-        nodes = [self]
-        for level in topic_filter.split("/"):
-            if level == "#":
-                for node in nodes:  # the list grows by all descendants
-                    nodes += node._visible(node is self)
-            elif level == "+":
-                nodes = [one for node in nodes for one in node._visible(node is self)]
-            else:
-                nodes = [node._children[level] for node in nodes if level in node._children]
-        return (node._value for node in nodes if node._value is not None)
-
-    def _visible(self, is_root: bool) -> list[TopicTree[Value]]:
-        return [one for name, one in self._children.items() if not (is_root and name[:1] == "$")]

@@ -275,7 +275,7 @@ def _of_mqtt(broker: Broker, topics: list[Topic]) -> dict[str, Value]:
         "mqtt_connections": sum(one.connections for one in features),
         "mqtt_sessions": sum(len(one.sessions) for one in stores),
         "mqtt_queued_messages": sum(one.queued_messages for one in stores),
-        "mqtt_retained_bytes": sum(one.retained_bytes for one in stores),
+        "mqtt_retained_bytes": sum(one.retained.memory_bytes for one in stores),
         **{f"mqtt_{name}_total": value for name, value in counters.items()},
     }
 

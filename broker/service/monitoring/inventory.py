@@ -286,6 +286,7 @@ class TopicInventory:
             unloaded = record.unloaded if record.owner else UnloadedState(0)
             in_log = unloaded.size_bytes if unloaded else sum(x.size_bytes for x in record.ledgers)
             runs = [*record.schedule_runs, record.compaction.run]
+            in_log += sum(one.size_bytes for one in record.retained.runs)
             stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
             self._set_known(node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes))
         names = [f"{node.name}-partition-{number}" for number in range(partitions)]

@@ -108,6 +108,7 @@ async def space_report(topic: Topic) -> SpaceReport:
         (
             *await _messages(topic),
             *_state(topic),
+            *_retained(topic),
             *_schedule(topic),
             *_compacted(topic),
             *_deleted(topic),
@@ -196,6 +197,16 @@ def _state(topic: Topic) -> list[LedgerSpace]:
             in_use,
         )
         for ledger_id in ledgers
+    ]
+
+
+def _retained(topic: Topic) -> list[LedgerSpace]:
+    retained = topic.log.managed.record.retained
+    sizes = {one.ledger_id: (one.entries, one.size_bytes) for one in retained.runs}
+    in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
+    return [
+        LedgerSpace(one, LedgerUse.STATE, *sizes.get(one, (-1, 0)), 0, 0, in_use)
+        for one in retained.ledgers
     ]
 
 

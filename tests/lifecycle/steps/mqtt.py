@@ -121,6 +121,32 @@ async def connect_device(world: World, target: tuple[Site, str]) -> None:
         owed[:] = [one.payload for one in held]
 
 
+@step(3, _with_devices)
+async def retain_states(world: World, site: Site) -> None:
+    """Change enough retained messages that they move to ledgers, which are then merged."""
+    await read_states(world, site)
+    async with _client(world, site, "application") as client:
+        for _ in range(world.random.randint(5, 25)):
+            name = f"states/{world.random.randrange(40)}/now"
+            payload = b"" if world.chance(0.2) else b"%d" % world.new_number()
+            reason = await client.publish(name, payload, retain=True)
+            require(not reason, MANUAL, f"a publish to {name} was refused with {reason:#x}")
+            world.fleets[site].retained[name] = payload
+
+
+async def read_states(world: World, site: Site) -> None:
+    retained = world.fleets[site].retained
+    wanted = {name: one for name, one in retained.items() if one and name.startswith("states/")}
+    async with _client(world, site, "dashboard") as client:
+        await client.publish("states/last/now", b"end", retain=True)  # it sorts after the numbers
+        await client.subscribe("states/+/now")
+        found = await client.receive()
+        while found[-1].payload != b"end":
+            found += await client.receive()
+    states = sorted((one.topic, one.payload) for one in found[:-1])
+    require(states == sorted(wanted.items()), LOST, f"{site} retains {states}, not {wanted}")
+
+
 @step(1, _devices)
 async def reset_device(world: World, target: tuple[Site, str]) -> None:
     site, name = target
@@ -209,3 +235,5 @@ async def check_displays(world: World) -> None:
 async def connect_all_devices(world: World) -> None:
     for target in _devices(world):
         await connect_device(world, target)
+    for site in _with_devices(world):
+        await read_states(world, site)

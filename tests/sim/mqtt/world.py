@@ -13,6 +13,7 @@ from tests.sim.config import PlannedFault
 from tests.sim.mqtt.broker import MqttBroker
 from tests.sim.mqtt.clients import Mortal, Publisher, Resident, Subscriber, Visitor
 from tests.sim.mqtt.history import ALONE, EXACT, MIXED, RECONNECT_TIMEOUT_S, WILLS, MqttHistory
+from tests.sim.mqtt.retained import Dashboard, Sensor
 from tests.sim.queues.world import LONG_FAULTS, SHORT_FAULTS, until_none
 from tests.sim.resize.world import Unwatched
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
@@ -49,7 +50,11 @@ class MqttWorld(ClusterWorld):
         self.group_stalls = chance.random() < 0.3
         """Whether `exact` withholds PUBCOMP until the heal, and so lags with an empty queue."""
         queued = 1 if self.group_stalls else chance.choice((1, 4, 20))
-        self.limits = MqttLimits(reconnect_timeout_s=RECONNECT_TIMEOUT_S, queued_per_session=queued)
+        self.limits = MqttLimits(
+            reconnect_timeout_s=RECONNECT_TIMEOUT_S,
+            queued_per_session=queued,
+            retained_bytes=chance.choice((4, 16, 32)) << 10,
+        )
         self.watch, self.mqtt = Unwatched(), MqttHistory()
         self.broker_processes = [self.broker_type(self, f"b{n}") for n in range(3)]
         self.brokers = [*self.broker_processes]
@@ -64,6 +69,8 @@ class MqttWorld(ClusterWorld):
         mortals = [Mortal(self, f"m{n}") for n in range(2)]
         self.clients = [*self.publishers, *self.subscribers, self.visitor, *mortals]
         self.clients += [Resident(self, f"r{n}") for n in range(2)]
+        self.sensor, self.dashboard = Sensor(self, "sensor"), Dashboard(self, "dashboard")
+        self.clients += [self.sensor, self.dashboard]
 
     @property
     def is_subscribed(self) -> bool:
@@ -84,7 +91,7 @@ class MqttWorld(ClusterWorld):
         return self.healed and self.mqtt.confirmed >= self.config.publish_target
 
     def settled(self) -> bool:
-        return not any(one.in_flight for one in self.publishers)
+        return not any(one.in_flight for one in (*self.publishers, self.sensor))
 
     async def drain(self) -> None:
         await until_none(self.mqtt.missing)
@@ -100,6 +107,11 @@ class MqttWorld(ClusterWorld):
             "T1 all retained messages arrive",
             LIVENESS_LIMIT_S,
             lambda: self.visitor.visited_s > killed_s,
+        )
+        await self.within(
+            "T8 a read of all states ends",
+            LIVENESS_LIMIT_S,
+            lambda: self.dashboard.read_s > killed_s,
         )
         await asyncio.sleep(2.0)
         self.mqtt.check_wills()

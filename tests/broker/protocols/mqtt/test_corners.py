@@ -9,6 +9,7 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
+from metadata.levels import NO_BOUND
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
 from tests.broker.protocols.mqtt.test_failures import HOW, numbers, offline
@@ -46,7 +47,7 @@ async def test_all_retained_messages_arrive_beyond_the_queue_limit(cluster):
 
     await one.subscribe("a/+/b/#")
 
-    assert await one.payloads(len(ids)) == numbers(0, len(ids))
+    assert await one.payloads(len(ids)) == sorted(numbers(0, len(ids)))
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 4), (4, 1)])
@@ -150,7 +151,7 @@ async def test_a_message_does_not_return_to_a_later_shared_subscription(cluster)
 
 
 async def test_a_will_above_the_limit_of_retained_messages_is_only_published(empty_cluster):
-    await empty_cluster.add(mqtt=MqttLimits(retained_bytes=500))
+    await empty_cluster.add(mqtt=MqttLimits(retained_bytes=50))
     watcher = await empty_cluster.client()
     await watcher.subscribe("+")
 
@@ -158,7 +159,7 @@ async def test_a_will_above_the_limit_of_retained_messages_is_only_published(emp
         (await empty_cluster.client(will=Will(name, b"gone", retain=True))).drop()
         assert await watcher.payloads() == [b"gone"]
 
-    assert 0 < empty_cluster.topic.features.get(Mqtt).store.retained_bytes <= 500
+    assert empty_cluster.topic.features.get(Mqtt).stats().retained_messages == 1
 
 
 async def test_each_repeat_of_a_publish_with_qos_2_gets_a_response(cluster):
@@ -189,7 +190,10 @@ async def test_a_session_with_a_short_queue_reads_its_backlog_once(empty_cluster
     assert sum(counted) <= 200
 
 
-async def test_a_client_that_hoards_retained_messages_is_refused_before_others(empty_cluster):
+async def test_beside_an_older_broker_a_client_that_hoards_retained_messages_is_refused_first(
+    empty_cluster, monkeypatch
+):
+    monkeypatch.setattr("broker.features.mqtt.retained.limit.RETAINED_RUNS", NO_BOUND)
     await empty_cluster.add(mqtt=MqttLimits(queued_per_topic=10))
     hoarder, other = await empty_cluster.client(receive_maximum=1), await empty_cluster.client()
     await other.publish("a", b"1", retain=True)

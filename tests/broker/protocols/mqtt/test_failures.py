@@ -282,7 +282,7 @@ async def test_a_refused_message_is_not_acknowledged(cluster):
 
 async def test_limits_refuse_and_change_nothing(empty_cluster):
     limits = MqttLimits(
-        max_sessions=1, max_subscriptions=1, retained_bytes=500, max_session_expiry_s=9
+        max_sessions=1, max_subscriptions=1, retained_bytes=50, max_session_expiry_s=9
     )
     await empty_cluster.add(mqtt=limits)
     one = await empty_cluster.client("a", **PERSISTENT)

@@ -39,16 +39,14 @@ def tree_of(keys):
     return tree
 
 
-def test_the_tree_equals_a_regular_expression_in_both_directions():
-    filters, topics = tree_of(FILTERS), tree_of(TOPICS)
+def test_the_tree_equals_a_regular_expression():
+    filters = tree_of(FILTERS)
 
     for topic in TOPICS:
         assert sorted(filters.filters_for(topic)) == sorted(x for x in FILTERS if matches(x, topic))
     for one in FILTERS:
-        assert sorted(topics.topics_for(one)) == sorted(x for x in TOPICS if matches(one, x))
-    for topic in TOPICS:
-        topics.remove(topic)
-    assert not topics
+        filters.remove(one)
+    assert not filters
 
 
 def test_a_filter_never_covers_one_that_matches_more():

@@ -101,6 +101,14 @@ MQTT_CHANGES = [
     mqtt.Ended(1),
     mqtt.Retained("a", 8, b"message", 2**41),
 ]
+MQTT_READS = [
+    mqtt.Reading(1, "a/#", "a\x01é", 2**40),
+    mqtt.SentAhead(1, "a/#", "a\x01z"),
+    mqtt.RetainedSent(1, 65_535, 8, 2, b"\0\0\1,", "a"),
+    mqtt.Missing(1, 2**40 + 1),
+    mqtt.ReadEnded(1, "a/#"),
+    mqtt.CopyNamed(8, "a"),
+]
 _CLASSIC_MEMBER = AssignedMember(
     *("m", "i", "c", "/h", 9, 4, 3),
     Wanted(("t",)),
@@ -121,6 +129,7 @@ RECORDS: dict[str, StateRecord] = {
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
     "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
+    "mqtt_reads": mqtt.records_of(2**40, MQTT_READS)[0],
     "queue_unset": QueueSet(None),
     "transaction_joined": transactions.TransactionJoined(INFO),
     "ranges_written": transactions.RangesWritten(5, ((0, 3), (2**40, 2**40 + 1))),
@@ -284,7 +293,13 @@ def test_mqtt_changes_take_effect_only_with_their_last_part() -> None:
     for record in [mqtt.records_of(5, [lost])[0], *mqtt.records_of(2, [kept])]:
         store.restore(record)
 
-    assert ([*store.retained.topics_for("#")], store.routed_ordinal) == ([kept], 2)
+    assert ([*store.retained.snapshot()], store.routed_ordinal) == ([kept], 2)
+
+
+def test_positions_in_retained_messages_are_decoded() -> None:
+    decoded = mqtt.changes_in(RECORDS["mqtt_reads"].data)
+
+    assert [*map(repr, decoded)] == [*map(repr, MQTT_READS)]
 
 
 def test_large_bitmaps_are_compressed() -> None:

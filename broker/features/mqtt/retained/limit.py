@@ -1,0 +1,96 @@
+"""Divides `mqtt.retained_bytes` among its uses, and refuses the messages that do not fit."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final, NamedTuple
+
+from broker.api.refusal import Refusal
+from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.events_pb2 import Message
+from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.retained.keys import key_of
+from broker.features.mqtt.retained.runs import BLOCK_BYTES
+from broker.features.mqtt.retained.table import RetainedTable, index_bytes, unstored_bytes
+from metadata.levels import RETAINED_RUNS
+
+MAX_FLUSH_BYTES: Final = 4 << 20
+"""Bounds the time for a snapshot of the recent changes, however high the setting is."""
+MIN_RECENT_BYTES: Final = 64 << 10
+MIN_BLOCK_BYTES: Final = 32
+
+
+class Shares(NamedTuple):
+    """The parts of `mqtt.retained_bytes`."""
+
+    index_bytes: int
+    cache_bytes: int
+    flush_bytes: int
+    """From this size on, the recent changes are written as a run."""
+    recent_bytes: int
+    """From this size on, routing waits for that. As much again may be in the write."""
+    block_bytes: int
+
+    @classmethod
+    def of(cls, limit_bytes: int) -> Shares:
+        flush_bytes = max(min(limit_bytes // 16, MAX_FLUSH_BYTES), 1)
+        return cls(
+            limit_bytes * 5 // 8,
+            limit_bytes // 8,
+            flush_bytes,
+            max(2 * flush_bytes, MIN_RECENT_BYTES),
+            max(min(limit_bytes // 256, BLOCK_BYTES), MIN_BLOCK_BYTES),
+        )
+
+
+def uses_runs(table: RetainedTable, context: MqttContext) -> bool:
+    """Return whether runs and positions may be stored. If not, the format is that of 0.3.0."""
+    return table.covered > 0 or context.level() >= RETAINED_RUNS
+
+
+class RetainedLimit:
+    """Counts the retained messages together with those that are on their way into the log."""
+
+    def __init__(self, table: RetainedTable, context: MqttContext) -> None:
+        self._table = table
+        self._context = context
+        self._limit_bytes = context.limits.retained_bytes
+        self._index_bytes = Shares.of(self._limit_bytes).index_bytes
+        self._reserved: Counter[str] = Counter()
+        self._reserved_bytes = 0
+
+    def growth_bytes(self, message: Message) -> int:
+        """Return the memory that a message adds."""
+        if not (message.retain and message.payload):
+            return 0
+        cost = index_bytes if uses_runs(self._table, self._context) else unstored_bytes
+        key = key_of(message.topic)
+        used_bytes = self._reserved[message.topic] + cost(key, self._table.size_of(key))
+        return max(cost(key, message.ByteSize()) - used_bytes, 0)
+
+    def reserve(self, topic: str, size_bytes: int) -> None:
+        """Reserve memory until a message is routed. A negative size releases it."""
+        self._reserved_bytes += size_bytes
+        self._reserved[topic] += size_bytes
+        if not self._reserved[topic]:
+            del self._reserved[topic]
+
+    def refusal(self, message: Message) -> Refusal | None:
+        """Return an error if a message is to be retained and does not fit."""
+        if not (message.retain and message.payload):
+            return None
+        table, key, size_bytes = self._table, key_of(message.topic), message.ByteSize()
+        if uses_runs(table, self._context):
+            cost, free_bytes = index_bytes, self._index_bytes - table.index_bytes
+        else:
+            cost, free_bytes = unstored_bytes, self._limit_bytes - table.unstored_bytes
+        free_bytes = max(free_bytes - self._reserved_bytes, 0)
+        if len(message.payload) <= self._limit_bytes and (
+            cost(key, size_bytes) <= free_bytes or self.growth_bytes(message) <= free_bytes
+        ):
+            return None
+        return Refusal(
+            Reason.QUOTA_EXCEEDED,
+            f"limit of retained messages reached ({self._limit_bytes:,} bytes of memory per topic;"
+            " setting mqtt.retained_bytes); remove some with empty messages",
+        )
