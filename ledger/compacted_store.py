@@ -45,11 +45,11 @@ class CompactedStore:
         await self._update(changed)
         await delete_doomed(self._owned, self._ledgers)
 
-    async def begin(self) -> SequentialWriter:
+    async def begin(self, listed: Callable[[Compaction, LedgerId], Compaction]) -> SequentialWriter:
         """Create a ledger, and list it as unfinished. Raises NotEnoughBookies or ConnectionLoss."""
         writer = SequentialWriter(await self._ledgers.create(self._quorums()))
         await writer.register(
-            lambda: self.change(lambda now: replace(now, unfinished=writer.ledger_id)),
+            lambda: self.change(lambda now: listed(now, writer.ledger_id)),
             self._owned,
             self._ledgers,
         )

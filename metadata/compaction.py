@@ -30,6 +30,30 @@ class CompactedRun:
 
 
 @dataclass(frozen=True, slots=True)
+class OwedRuns:
+    """The copies of the messages that clients are still owed after their retention (T10).
+
+    They have the format of a compacted run, but do not make their topic a compacted one.
+    """
+
+    runs: tuple[CompactedRun, ...] = ()
+    """Oldest first."""
+    start: int = 0
+    """The ordinal below which the runs' messages count as deleted."""
+    below: int = 0
+    """The ordinal below which the runs have all owed messages."""
+    unfinished: LedgerId | None = None
+
+    @property
+    def ledgers(self) -> tuple[LedgerId, ...]:
+        finished = tuple(one.ledger_id for one in self.runs)
+        return finished if self.unfinished is None else (*finished, self.unfinished)
+
+
+NOTHING_OWED: Final = OwedRuns()
+
+
+@dataclass(frozen=True, slots=True)
 class Compaction:
     """A topic's compacted run, and the work on the next one."""
 
@@ -40,11 +64,13 @@ class Compaction:
     """The ledger of a run that is being written. The next attempt deletes it."""
     erased_below: int = 0
     """Below this ordinal, no reader of the log gets a message that the run lacks (C6)."""
+    owed: OwedRuns = NOTHING_OWED
 
     @property
     def ledgers(self) -> tuple[LedgerId, ...]:
         finished = () if self.run is None else (self.run.ledger_id,)
-        return finished if self.unfinished is None else (*finished, self.unfinished)
+        unfinished = () if self.unfinished is None else (self.unfinished,)
+        return (*finished, *unfinished, *self.owed.ledgers)
 
 
 NOT_COMPACTED: Final = Compaction()
@@ -57,18 +83,29 @@ def encode_compaction(compaction: Compaction) -> Json:
     if compaction.erased_below:
         fields["erased_below"] = compaction.erased_below
     if (run := compaction.run) is not None:
-        fields["run"] = {
-            "ledger_id": run.ledger_id,
-            "blocks": run.blocks,
-            "size_bytes": run.size_bytes,
-            "messages": run.messages,
-            "start": run.start,
-            "horizon": run.horizon,
-            "last_entry": [*run.last_entry],
-            "last_value": [*run.last_value],
-            "compacted_ms": run.compacted_ms,
+        fields["run"] = _encode_run(run)
+    if (owed := compaction.owed) != NOTHING_OWED:
+        fields["owed"] = {
+            "runs": [_encode_run(one) for one in owed.runs],
+            "start": owed.start,
+            "below": owed.below,
+            "unfinished": -1 if owed.unfinished is None else owed.unfinished,
         }
     return fields
+
+
+def _encode_run(run: CompactedRun) -> Json:
+    return {
+        "ledger_id": run.ledger_id,
+        "blocks": run.blocks,
+        "size_bytes": run.size_bytes,
+        "messages": run.messages,
+        "start": run.start,
+        "horizon": run.horizon,
+        "last_entry": [*run.last_entry],
+        "last_value": [*run.last_value],
+        "compacted_ms": run.compacted_ms,
+    }
 
 
 def decode_compaction(part: Any) -> Compaction:
@@ -82,6 +119,21 @@ def decode_compaction(part: Any) -> Compaction:
         reader.number("target"),
         None if unfinished < 0 else LedgerId(unfinished),
         reader.number("erased_below", 0),
+        _decode_owed(reader.take("owed")),
+    )
+
+
+def _decode_owed(part: Any) -> OwedRuns:
+    if part is None:
+        return NOTHING_OWED
+    reader = RecordReader.nested("owed runs", part)
+    runs = tuple(_decode_run(RecordReader.nested("owed run", one)) for one in reader.items("runs"))
+    unfinished = reader.number("unfinished")
+    return OwedRuns(
+        runs,
+        reader.number("start"),
+        reader.number("below"),
+        None if unfinished < 0 else LedgerId(unfinished),
     )
 
 

@@ -121,6 +121,8 @@ MQTT_EXCHANGE: Final = 13
 """The format version from which a namespace can join MQTT to the exchange `amq.topic`."""
 RETAINED_RUNS: Final = 13
 """The format version that adds ledgers of retained MQTT messages, and positions in them."""
+OWED_RUNS: Final = 13
+"""The format version from which owed messages are copied out of a log that retention deletes."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

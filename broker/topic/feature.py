@@ -16,6 +16,7 @@ from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
     from broker.topic.retention.holds import Hold
+    from broker.topic.retention.owed import Owed
     from broker.topic.subscriptions.subscription import Subscription
     from broker.topic.topic import Topic
 
@@ -52,6 +53,14 @@ class TopicFeature:
 
     def refresh_holds(self) -> None:
         """Update the holds, if they cost too much to compute for each call of `holds`."""
+
+    def owed(self) -> Owed | None:
+        """Return the single messages that its holds need, if their kind `is_sparse`.
+
+        It must have written the state that the result follows from. One feature per topic may
+        have such holds, and it reads the messages below `OwedLog.below` from there.
+        """
+        return None
 
     @property
     def in_use(self) -> bool:

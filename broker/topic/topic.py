@@ -52,6 +52,7 @@ from broker.topic.retention.backlog_summary import BacklogSummary
 from broker.topic.retention.expiry_timer import ExpiryTimer
 from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, Holds
 from broker.topic.retention.memory_keeper import MemoryKeeper
+from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.retention.retention import Retention
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
@@ -137,10 +138,11 @@ class Topic:
         self.state = TopicState(log, self.features, context, self._restored_subscription, self.fail)
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
+        self.owed = OwedKeeper(self, context.compaction)
         self.holds = Holds(self)
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
-        self.backlogs = BacklogSummary(log, self.holds, self.compactor)
+        self.backlogs = BacklogSummary(log, self.holds, self.compactor, self.owed.runs)
         self._expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.schedule = Schedule(
@@ -226,6 +228,7 @@ class Topic:
             or any(one.consumers for one in self.state.subscriptions.values())
             or self.schedule.count
             or self.compactor.is_running
+            or self.owed.is_running
             or self.is_forwarding
             or (self.fetcher is not None and self.fetcher.waiting)
             or self.log.transactions.open
@@ -641,6 +644,10 @@ class Topic:
         for subscription in [*self.subscriptions()]:
             await subscription.dispatcher.skip_erased()
 
+    def owed_changed(self) -> None:
+        """Check the backlog quota, because the size of the owed messages has changed."""
+        self.quota.check_soon()
+
     def acknowledged(self, subscription: Subscription) -> None:
         """Notify the quota and replication that a subscription's acknowledgements are durable."""
         self.quota.moved(subscription)
@@ -847,7 +854,7 @@ class Topic:
         if last_ledger is None:
             return 0
         self.replication.truncating()
-        async with self.compactor.truncating(last_ledger):
+        async with self.owed.truncating(last_ledger), self.compactor.truncating(last_ledger):
             return await truncate(
                 self.log,
                 last_ledger,
@@ -901,6 +908,7 @@ class Topic:
         self.forward_queues.close()
         self.replication.close()
         self.compactor.close()
+        self.owed.close()
         self.schedule.stop()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
@@ -935,6 +943,7 @@ class Topic:
         self.replication.close()
         self.pulls.close()
         self.compactor.close()
+        self.owed.close()
         if self._held_back_end is not None:
             self._held_back_end.cancel()
         self.schedule.stop()

@@ -21,7 +21,7 @@ from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
-from metadata.compaction import CompactedRun, Compaction
+from metadata.compaction import CompactedRun, Compaction, OwedRuns
 from metadata.gaps import Gaps
 from metadata.ledger_pages import PageName
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger, encode_ledger
@@ -160,6 +160,18 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             unloaded=UnloadedState(
                 TOPIC.owner.epoch, 9, holds=(HoldStats("group", "g", 3, 1 << 40, False),),
                 oldest_uncompacted_ms=1 << 41, oldest_compacted_ms=1 << 39,
+            ),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "topic_owed": (
+        replace(
+            TOPIC,
+            compaction=Compaction(
+                owed=OwedRuns(
+                    (CompactedRun(LedgerId(50), 3, 9_000, 70, 5, 200, (42, 8), (42, 8, 1), 9),),
+                    7, 1 << 40, LedgerId(52),
+                )
             ),
         ),
         encode_topic, decode_topic,

@@ -1151,8 +1151,8 @@ CATALOG: tuple[Mutant, ...] = (
         "C1: a run counts before its entries are stored",
         (
             "broker/topic/compaction/rewrite.py",
-            "            await writer.close()\n",
-            '            writer.abandon("")\n',
+            "        await writer.close()\n",
+            '        writer.abandon("")\n',
         ),
         workload="compaction",
     ),

@@ -177,7 +177,8 @@ class TopicScanner:
             return True
         if record.compaction.target:
             return True
-        if record.oldest_ledger == NO_LEDGER_ID and record.compaction.run is None:
+        has_runs = record.compaction.run is not None or record.compaction.owed.ledgers
+        if record.oldest_ledger == NO_LEDGER_ID and not has_runs:
             return False
         if record.unloaded is None and name.full not in self._visited:
             return True  # an older release unloaded it, without recording its backlogs
@@ -233,6 +234,8 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
 def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: int) -> Iterator[int]:
     """Yield when compaction or the expiry of compacted messages is due. An unknown age is due."""
     run, known = record.compaction.run, record.unloaded or UnloadedState(0)
+    if record.compaction.owed.ledgers:  # their clients expire only while the topic is loaded
+        yield 1
     last_compacted = (NO_LEDGER_ID, -1) if run is None else run.last_entry
     uncompacted = [
         one for one in record.ledgers if (one.ledger_id, one.entries - 1) > last_compacted

@@ -18,7 +18,8 @@ reasons.
 - `system_topics`: the figures in `$SYS`. `reserved_topics` keeps clients from publishing there.
 - `intake`: stores published messages in batches.
 - `messages`: their form in a batch.
-- `routing`: matches the log's messages with the subscriptions.
+- `routing`, `matching`: match the log's messages with the subscriptions.
+- `owed`: names the messages that retention must keep for the sessions.
 - `delivery`: sends queued messages, and handles their acknowledgements.
 - `retained`: stores the retained messages, and reads them for new subscriptions.
 - `journal`: writes changes, and holds back what depends on them.

@@ -13,6 +13,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.publishing import Publishing
 from broker.topic.rates.rate_queue import RateQueue
+from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.state.state_records import StateRecord
 from broker.topic.topic_state import TopicState
 from magnetar.errors import MagnetarError
@@ -27,6 +28,7 @@ class MqttHost(Protocol):
     closing: bool
     dispatch_rates: tuple[RateQueue, ...]
     log: TopicLog
+    owed: OwedKeeper
     policies: TopicPolicies
     publishing: Publishing
     standby: str

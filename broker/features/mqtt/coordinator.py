@@ -105,7 +105,13 @@ class MqttCoordinator:
         if not self.connections:
             self.intake.close_if_idle()
         self.retained.maintain()
-        self._journal.commit(always_write=self._store.durable_ordinal < self._store.routed_ordinal)
+        self.write_position()
+
+    def write_position(self) -> None:
+        """Write the pending changes, and the routed ordinal even if there are none."""
+        if not self.is_closed:
+            store = self._store
+            self._journal.commit(always_write=store.durable_ordinal < store.routed_ordinal)
 
     async def hand_off(self) -> None:
         """Finish what the next owner could not tell from the log, and then tell the brokers (T6).

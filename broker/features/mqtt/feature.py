@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from broker.features.mqtt import records
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.records import MqttChanged
-from broker.features.mqtt.stats import mqtt_stats, slowest_session
+from broker.features.mqtt.stats import Behind, mqtt_stats, sessions_behind
 from broker.features.mqtt.store import MqttStore
 from broker.topic.feature import TopicFeature
 from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.retention.owed import Owed
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import MagnetarError
@@ -19,7 +19,9 @@ from magnetar.errors import MagnetarError
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator
 
-MQTT_SESSION: Final = HoldKind("mqtt_session", "MQTT session", "unconsumed", True, "end them")
+MQTT_SESSION: Final = HoldKind(
+    "mqtt_session", "MQTT session", "unconsumed", True, "end them", is_sparse=True
+)
 
 
 class Mqtt(TopicFeature):
@@ -33,7 +35,7 @@ class Mqtt(TopicFeature):
         self.store = MqttStore(topic.log.stable_ordinal, topic.log.managed.record.retained)
         self.coordinator: MqttCoordinator | None = None
         self._has_records = False
-        self._slowest: Hold | None = None
+        self._holds: list[Hold] = []
 
     def open_coordinator(self) -> MqttCoordinator:
         if self.coordinator is None:
@@ -54,7 +56,7 @@ class Mqtt(TopicFeature):
     def stats(self) -> MqttStats:
         running = self.coordinator
         problem = "" if running is None else running.problem or running.retained.problem
-        return mqtt_stats(self.store, self._topic.log.gaps, self.connections, problem)
+        return mqtt_stats(self.store, self._behind(), self.connections, problem)
 
     def restore(self, record: MqttChanged) -> None:
         if not self._has_records:
@@ -69,22 +71,31 @@ class Mqtt(TopicFeature):
     def used_below(self) -> int:
         return max(self.store.routed_ordinal, self.store.retained.covered)
 
-    def holds(self) -> Iterator[Hold]:
-        yield self._slowest or self._find_slowest()
+    def holds(self) -> list[Hold]:
+        if not self._holds:
+            self.refresh_holds()
+        return self._holds
 
     def refresh_holds(self) -> None:
-        self._find_slowest()
-
-    def _find_slowest(self) -> Hold:
         """Find the slowest session, which stands for all of them until the next call.
 
         That takes a pass over all their queues. An old result only keeps more.
         """
         store = self.store
-        floor, name = slowest_session(store)
         first = next((one.share or one.opened.client_id for one in store.sessions.values()), "")
-        self._slowest = Hold(MQTT_SESSION, name or first, min(floor, store.durable_ordinal))
-        return self._slowest
+        self._holds = [
+            Hold(MQTT_SESSION, name, min(floor, store.durable_ordinal), messages=messages)
+            for name, floor, messages in self._behind() or [Behind(first, store.routed_ordinal, 0)]
+        ]
+
+    def _behind(self) -> list[Behind]:
+        return sessions_behind(self.store, self._topic.log.gaps, self._topic.owed.runs)
+
+    def owed(self) -> Owed:
+        from broker.features.mqtt.owed import OwedToSessions  # late, like the coordinator
+
+        self.open_coordinator().write_position()
+        return OwedToSessions(self._topic.name, self.store, self._context.clock.wall_ms())
 
     @property
     def in_use(self) -> bool:

@@ -2,25 +2,53 @@
 
 from __future__ import annotations
 
-from broker.features.mqtt.store import MqttStore
+from functools import cache
+from typing import NamedTuple
+
+from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.topic.log.owed_log import OwedLog
 from magnetar.admin.topic_values import MqttStats
 from metadata.gaps import Gaps
 
 
-def slowest_session(store: MqttStore) -> tuple[int, str]:
-    """Return the first ordinal that a session needs, and its client id or its shared filter."""
-    floors = (
-        (floor, one.share or one.opened.client_id)
-        for one in store.sessions.values()
-        if (floor := one.floor) is not None
-    )
-    return min(floors, default=(store.routed_ordinal, ""))
+class Behind(NamedTuple):
+    """A client id or a shared filter, the first ordinal that it needs, and what it is owed."""
+
+    name: str
+    floor: int
+    messages: int
 
 
-def mqtt_stats(store: MqttStore, gaps: Gaps, connections: int, problem: str) -> MqttStats:
+def sessions_behind(store: MqttStore, gaps: Gaps, copies: OwedLog) -> list[Behind]:
+    """Return the session that needs the oldest message, and another if that one is owed more.
+
+    For a session that began to lag at an earlier owner, the count is an upper bound.
+    """
+
+    @cache
+    def stored_from(ordinal: int) -> int:
+        in_log = gaps.count(max(ordinal, copies.below), store.routed_ordinal)
+        return copies.messages_from(ordinal) + in_log
+
+    def behind(session: MqttSession, floor: int) -> Behind:
+        messages = len(session.ordinals)
+        if session.lagging_from is not None:
+            missed = session.missed
+            messages += stored_from(session.lagging_from) if missed is None else missed
+        return Behind(session.share or session.opened.client_id, floor, messages)
+
+    found = [behind(x, floor) for x in store.sessions.values() if (floor := x.floor) is not None]
+    if not found:
+        return []
+    slowest = min(found, key=lambda one: (one.floor, one.name))
+    largest = max(found, key=lambda one: one.messages)
+    return [slowest, largest] if largest.messages > slowest.messages else [slowest]
+
+
+def mqtt_stats(store: MqttStore, behind: list[Behind], connections: int, problem: str) -> MqttStats:
     """Return the MQTT section of a topic's statistics. Shared subscriptions are not sessions."""
     sessions = [one for one in store.sessions.values() if not one.share]
-    floor, slowest = slowest_session(store)
+    slowest = behind[0] if behind else Behind("", 0, 0)
     return MqttStats(
         connections=connections,
         sessions=len(sessions),
@@ -28,7 +56,7 @@ def mqtt_stats(store: MqttStore, gaps: Gaps, connections: int, problem: str) -> 
         queued_messages=store.queued_messages,
         retained_messages=store.retained.messages,
         retained_bytes=store.retained.memory_bytes,
-        slowest_session=slowest,
-        backlog_messages=gaps.count(floor, store.routed_ordinal),
+        slowest_session=slowest.name,
+        backlog_messages=slowest.messages,
         problem=problem,
     )

@@ -65,6 +65,7 @@ class MqttSession:
         "lagging_from",
         "last_delivery",
         "last_packet_id",
+        "missed",
         "opened",
         "queue",
         "received",
@@ -90,6 +91,8 @@ class MqttSession:
         self.retained: Positions | None = None
         """None unless it is reading retained messages, or has some in flight."""
         self.lagging_from: int | None = None
+        self.missed: int | None = None
+        """How many messages it is owed from `lagging_from` on, if this owner has counted them."""
         self.skipped: Skipped = ()
         self.was_taken_from = False
         self.attached: Attached | None = None
@@ -124,10 +127,15 @@ class MqttSession:
         return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
 
     @property
+    def ordinals(self) -> list[int]:
+        """The log's messages that are in flight or queued."""
+        pending = chain(filter(None, self.in_flight.values()), self.queue)
+        return [one.ordinal for one in pending if not one.is_retained_copy]
+
+    @property
     def floor(self) -> int | None:
         """The first ordinal that this session needs, if any."""
-        pending = chain(filter(None, self.in_flight.values()), self.queue)
-        ordinals = [one.ordinal for one in pending if not one.is_retained_copy]
+        ordinals = self.ordinals
         if self.lagging_from is not None:
             ordinals.append(self.lagging_from)
         return min(ordinals, default=None)

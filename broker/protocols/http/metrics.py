@@ -125,7 +125,7 @@ BROKER_METRICS: Final = MetricTable(
             "mqtt_refused_messages_total": "Messages and wills that a topic or a limit refused.",
             "mqtt_expired_messages_total": "Messages that expired in the queue of a session.",
             "mqtt_deleted_messages_total": "Queued messages that were deleted from their topic, by"
-            " a truncation or a quota, before they were sent.",
+            " a truncation, a quota or after their expiry, before they were sent.",
             "mqtt_expired_sessions_total": "Sessions that stayed offline beyond their expiry.",
         },
         "Compaction": {

@@ -285,7 +285,7 @@ class TopicInventory:
         else:
             unloaded = record.unloaded if record.owner else UnloadedState(0)
             in_log = unloaded.size_bytes if unloaded else sum(x.size_bytes for x in record.ledgers)
-            runs = [*record.schedule_runs, record.compaction.run]
+            runs = [*record.schedule_runs, record.compaction.run, *record.compaction.owed.runs]
             in_log += sum(one.size_bytes for one in record.retained.runs)
             stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
             self._set_known(node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes))

@@ -130,7 +130,8 @@ class Compactor:
         return self._host.policies.expires_compacted and self._context.level() >= TIMED_COMPACTION
 
     @property
-    def _erases(self) -> bool:
+    def erases(self) -> bool:
+        """Whether no reader may get what compaction has removed (C6)."""
         is_timed = self._host.policies.compaction_max_lag_ms > 0
         return is_timed and self._context.level() >= TIMED_COMPACTION
 
@@ -238,8 +239,8 @@ class Compactor:
         run, now_ms = log.compacted_run, self._context.clock.wall_ms()
         threshold, dirty = threshold_bytes(policies, run) or math.inf, dirty_bytes(policies, run)
         is_old = False
-        if (self._erases or dirty < math.inf) and (oldest_ms := await self.ages.uncompacted_ms()):
-            is_old = self._erases and now_ms - oldest_ms >= policies.compaction_max_lag_ms
+        if (self.erases or dirty < math.inf) and (oldest_ms := await self.ages.uncompacted_ms()):
+            is_old = self.erases and now_ms - oldest_ms >= policies.compaction_max_lag_ms
             is_closed = now_ms - oldest_ms >= policies.max_ledger_age_ms
             threshold = min(threshold, max(dirty, 0 if is_closed else policies.max_ledger_bytes))
         if not (is_old or threshold <= self._uncompacted_bytes()):
@@ -251,7 +252,7 @@ class Compactor:
     async def _erase(self) -> None:
         """With a maximum lag, hide from all readers what the run lacks (C6)."""
         state = self._host.log.managed.record.compaction
-        if self._erases and state.run is not None and state.erased_below < state.run.horizon:
+        if self.erases and state.run is not None and state.erased_below < state.run.horizon:
             await self._host.log.compacted_blocks.store.change(
                 lambda now: replace(now, erased_below=now.run.horizon) if now.run else now
             )
@@ -308,7 +309,7 @@ class Compactor:
                         context.clock.wall_ms(),
                         host.policies.tombstone_retention_ms,
                         host.acknowledged_below(),
-                        self._erases,
+                        self.erases,
                     )
                     await rewrite.advance(target, rules)
                 await self._erase()

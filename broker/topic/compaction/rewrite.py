@@ -14,6 +14,7 @@ from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from ledger.position import Position
+from ledger.run_writer import SequentialWriter
 from magnetar.errors import ConnectionFailed
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -71,6 +72,32 @@ class RunFigures:
             self._last_value,
             time_ms,
         )
+
+
+async def write_run(
+    writer: SequentialWriter,
+    start: int,
+    entries: AsyncIterator[CompactedEntry],
+    block_bytes: int,
+    clock: Clock,
+) -> CompactedRun:
+    """Write entries in blocks, close the ledger, and return its description."""
+    try:
+        figures, block = RunFigures(start), bytearray()
+        async for entry in entries:
+            entry.since = figures.end
+            figures.add(entry)
+            block += entry.encode()
+            if len(block) >= block_bytes:
+                await writer.write(BLOCK_VERSION + block)
+                block.clear()
+        if block:
+            await writer.write(BLOCK_VERSION + block)
+        await writer.close()
+    except BaseException:
+        writer.abandon("the compaction was interrupted")
+        raise
+    return figures.run(writer.ledger_id, writer.entries, writer.size_bytes, clock.wall_ms())
 
 
 class Rewrite:
@@ -163,25 +190,9 @@ class Rewrite:
 
     async def _replace(self, start: int, entries: AsyncIterator[CompactedEntry]) -> None:
         store = self._log.compacted_blocks.store
-        writer = await store.begin()
-        try:
-            figures, block = RunFigures(start), bytearray()
-            async for entry in entries:
-                entry.since = figures.end
-                figures.add(entry)
-                block += entry.encode()
-                if len(block) >= self._limits.compaction_block_bytes:
-                    await writer.write(BLOCK_VERSION + block)
-                    block.clear()
-            if block:
-                await writer.write(BLOCK_VERSION + block)
-            await writer.close()
-        except BaseException:
-            writer.abandon("the compaction was interrupted")
-            raise
-        run = figures.run(
-            writer.ledger_id, writer.entries, writer.size_bytes, self._clock.wall_ms()
-        )
+        writer = await store.begin(lambda now, ledger_id: replace(now, unfinished=ledger_id))
+        block_bytes = self._limits.compaction_block_bytes
+        run = await write_run(writer, start, entries, block_bytes, self._clock)
         await store.change(
             lambda now: _reached(replace(now, run=run, unfinished=None), run.horizon)
         )

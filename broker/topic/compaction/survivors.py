@@ -137,7 +137,7 @@ class Survivors:
         kept |= pinned & ~entry.removed
         if not kept:
             return _emptied(entry, rules.now_ms) if is_last else None
-        body, picked = _reduced(entry, kept)
+        body, picked = reduced(entry, kept)
         return CompactedEntry(entry, body, picked, kept, kept & tombstones, compacted_ms)
 
     def _superseded(self, entry: StoredEntry, found: Keys) -> int:
@@ -160,7 +160,7 @@ def _mask_of(indexes: Sequence[int], count: int) -> int:
     return int(bits, 2)
 
 
-def _reduced(entry: StoredEntry, kept: int) -> tuple[bytes, int]:
+def reduced(entry: StoredEntry, kept: int) -> tuple[bytes, int]:
     """Return the body to store and its `picked` bitmap. The body never grows."""
     try:
         body, _, picked = cut_entry(entry, kept)

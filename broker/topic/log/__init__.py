@@ -7,6 +7,7 @@ Every message has an *ordinal*, which is its number within the topic, also calle
 - `log_index`: estimates where in a ledger a message is stored, to compute backlog sizes.
 - `compacted_log`: reads the compacted messages, and then the rest of the log.
 - `compacted_blocks`, `compacted_entry`: the search in a compacted run, and its format.
+- `owed_log`: reads the copies of messages that clients are owed after their retention.
 - `tail_cache`: caches the newest entries.
 - `log_reader`: reads ahead for one subscription.
 - `priority_reader`: reads the messages of higher priorities first.

@@ -40,7 +40,7 @@ class CompactedBlocks:
 
         Raises CorruptRecord if the run is lost, and other errors if it cannot be read now.
         """
-        return await self._in_run(partial(self._search, earlier=earlier))
+        return await self._in_run(partial(self.search, earlier=earlier))
 
     async def last_kept(self) -> CompactedEntry | None:
         """Return the last entry that has a message left, or None."""
@@ -86,7 +86,8 @@ class CompactedBlocks:
             for one in entries
         ]
 
-    async def _search(self, run: CompactedRun, earlier: Earlier) -> list[CompactedEntry]:
+    async def search(self, run: CompactedRun, earlier: Earlier) -> list[CompactedEntry]:
+        """Like `from_first`, but in the given run."""
         low, high = 0, run.blocks
         while low < high:
             middle = (low + high) // 2

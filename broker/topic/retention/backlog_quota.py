@@ -6,6 +6,9 @@ backlog's size is computed only occasionally. In between, it is estimated by add
 bytes, so checking a publish costs one comparison. The backlog's age is checked only periodically,
 because the check reads from the log.
 
+A sparse hold counts only with the messages that it is owed. Their size is known once they are
+copied, so they are copied as soon as the log behind such a hold exceeds the quota.
+
 While the quota is exceeded, its policy decides what happens:
 
 - hold: the broker stops reading from the producers' streams.
@@ -24,6 +27,7 @@ from typing import Protocol
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, Hold, Holds
+from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.runtime.clock import Clock
@@ -74,6 +78,7 @@ class QuotaHost(Protocol):
     policies: TopicPolicies
     replication: TopicReplication
     holds: Holds
+    owed: OwedKeeper
 
     @property
     def name(self) -> str: ...
@@ -90,6 +95,7 @@ class BacklogQuota:
         self._log = log
         self._clock = clock
         self._size_bytes = 0
+        self._has_backlog = False
         self._at_bytes = log.appended_bytes
         self._slowest: Hold | None = None
         self._slowest_subscription = ""
@@ -199,11 +205,13 @@ class BacklogQuota:
         if self._closed:
             return
         floor = self._floor()
-        self._size_bytes = self._log.index.bytes_from(floor) + self._log.pending_bytes
+        all_bytes = self._bytes_from(floor)
+        self._size_bytes = self._backlog_bytes(floor)
+        self._has_backlog = bool(all_bytes or self._size_bytes)
         self._at_bytes = self._log.appended_bytes
         if self._oldest is not None and self._oldest[0] != floor:
             self._oldest = None  # another message is the oldest
-        if self._host.policies.backlog_quota_age_ms == UNLIMITED or not self._size_bytes:
+        if self._host.policies.backlog_quota_age_ms == UNLIMITED or not self._has_backlog:
             self._over_age = False
         elif self._over_age and self._oldest is None and self._aging is None:
             # The new oldest message may be too old as well, so keep the result until it is read.
@@ -211,7 +219,26 @@ class BacklogQuota:
             self._aging.add_done_callback(self._aged)
         limit_bytes = self._host.policies.backlog_quota_bytes
         self._over_bytes = limit_bytes != UNLIMITED and self._size_bytes > limit_bytes
+        if limit_bytes != UNLIMITED and self._slowest and self._slowest.kind.is_sparse:
+            owed = self._host.owed
+            if owed.size_bytes + self._bytes_from(max(floor, owed.runs.below)) > limit_bytes:
+                owed.start(self._log.end_ordinal)
         self._apply()
+
+    def _bytes_from(self, ordinal: int) -> int:
+        return self._log.index.bytes_from(ordinal) + self._log.pending_bytes
+
+    def _backlog_bytes(self, floor: int) -> int:
+        return max(self._log_bytes(floor), self._host.owed.size_bytes)
+
+    def _log_bytes(self, floor: int) -> int:
+        """Return the backlog in the log, given the result of `_floor`."""
+        holds, copies = self._host.holds, self._host.owed.can_copy
+        if self._slowest is None or not self._slowest.kind.is_sparse:
+            return self._bytes_from(floor)
+        counted = (one for one in holds.in_log() if one.keeps and one.kind.is_backlog)
+        starts = [holds.backlog_start(x) for x in counted if not (copies and x.kind.is_sparse)]
+        return self._bytes_from(min(starts)) if starts else 0
 
     def _floor(self) -> int:
         """Return the ordinal (message number) at which the backlog starts.
@@ -260,7 +287,7 @@ class BacklogQuota:
     async def _check_age(self) -> None:
         limit_ms = self._host.policies.backlog_quota_age_ms
         over_age = False
-        if limit_ms != UNLIMITED and self._size_bytes:
+        if limit_ms != UNLIMITED and self._has_backlog:
             oldest_ms = await self._oldest_ms()
             over_age = bool(oldest_ms) and self._clock.wall_ms() - oldest_ms > limit_ms
         if over_age != self._over_age:
@@ -299,10 +326,9 @@ class BacklogQuota:
     async def _oldest_ms(self) -> int:
         floor = self._floor()
         if self._oldest is None or self._oldest[0] != floor:
-            oldest = await self._log.next_stored(await self._log.before_ordinal(floor))
-            if oldest is None:
+            if not (time_ms := await self._host.owed.runs.append_time_ms(floor)):
                 return 0
-            self._oldest = (floor, oldest.append_time_ms)
+            self._oldest = (floor, time_ms)
         return self._oldest[1]
 
     async def _evict(self) -> None:
@@ -311,15 +337,20 @@ class BacklogQuota:
             # A ledger with an unknown first ordinal counts in full, and would be evicted in full.
             await self._read_first_ordinals()
             self._check()
-        keep_from = 0
-        if self._over_bytes and policies.backlog_quota_bytes != UNLIMITED:
+        keep_from, owed, limit_bytes = 0, self._host.owed, policies.backlog_quota_bytes
+        if UNLIMITED < limit_bytes < self._log_bytes(self._floor()) and self._over_bytes:
             keep_from = self._log.index.ordinal_with_bytes(
-                max(policies.backlog_quota_bytes - self._log.pending_bytes, 0)
+                max(limit_bytes - self._log.pending_bytes, 0)
             )
+        if UNLIMITED < limit_bytes < owed.size_bytes:
+            keep_from = max(keep_from, await owed.runs.ordinal_with_bytes(limit_bytes))
         if self._over_age and policies.backlog_quota_age_ms != UNLIMITED:
             oldest_ms = self._clock.wall_ms() - policies.backlog_quota_age_ms
             after = await self._log.before_time(oldest_ms)
-            keep_from = max(keep_from, await self._log.ordinal_after(after))
+            young = await self._log.ordinal_after(after)
+            if (young_copy := await owed.runs.first_from_time(oldest_ms)) is not None:
+                young = min(young, young_copy)
+            keep_from = max(keep_from, young)
         if self._host.policies is not policies:
             return  # the policies changed during the reads, so another check will follow
         self._host.replication.give_up_below(keep_from)
@@ -333,6 +364,8 @@ class BacklogQuota:
                 self.evicted[name] = self.evicted.get(name, 0) + evicted
         self._over_age = False
         self._oldest = None
+        await owed.drop_below(keep_from)
+        await owed.maintain(0)
 
     def _evicted(self, task: asyncio.Task[None]) -> None:
         self._evicting = None
@@ -351,7 +384,7 @@ class BacklogQuota:
         self._check_if_due()
         policies = self._host.policies
         return BacklogStatus(
-            self._log.index.bytes_from(self._floor()) + self._log.pending_bytes,
+            self._backlog_bytes(self._floor()),
             policies.backlog_quota_bytes,
             0 if self._oldest is None else self._oldest[1],
             policies.backlog_quota_age_ms,

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from broker.topic.compaction.compactor import Compactor
+from broker.topic.log.owed_log import OwedLog
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import (
     COMPACTION,
@@ -47,7 +48,8 @@ class _Behind(NamedTuple):
 class BacklogSummary:
     """Reports the backlog of each hold of one topic."""
 
-    def __init__(self, log: TopicLog, holds: Holds, compactor: Compactor) -> None:
+    def __init__(self, log: TopicLog, holds: Holds, compactor: Compactor, owed: OwedLog) -> None:
+        self._owed = owed
         self._log = log
         self._holds = holds
         self._compactor = compactor
@@ -67,12 +69,8 @@ class BacklogSummary:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     for start in starts.values():
                         if start not in times_ms:
-                            times_ms[start] = await self._time_ms(start)
+                            times_ms[start] = await self._owed.append_time_ms(start)
         self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
-
-    async def _time_ms(self, ordinal: int) -> int:
-        entry = await self._log.next_stored(await self._log.before_ordinal(ordinal))
-        return 0 if entry is None else entry.append_time_ms
 
     def oldest_ms(self, subscription: Subscription) -> int:
         """Return when the backlog's oldest message was stored, as of the last `read_ages`, or 0."""

@@ -30,6 +30,8 @@ class HoldKind:
     """Whether the backlog quota counts the messages that this kind keeps."""
     before_deletion: str = ""
     """What to do before the topic can be deleted, or "" if this kind does not prevent that."""
+    is_sparse: bool = False
+    """Whether it needs only the messages of `TopicFeature.owed`, which can be copied."""
 
 
 SUBSCRIPTION: Final = HoldKind("subscription", "subscription", "unconsumed", True, "delete them")
@@ -52,6 +54,8 @@ class Hold(NamedTuple):
     ordinal: int
     keeps: bool = True
     """Whether retention waits for it. If not, it gets what retention has left."""
+    messages: int | None = None
+    """How many messages it needs, if not all from `ordinal` on."""
 
     def __str__(self) -> str:
         return f"{self.kind.noun} {self.name!r}" if self.name else self.kind.noun
@@ -103,6 +107,18 @@ class Holds:
         log = self._topic.log
         return log.gaps.skip(min([log.end_ordinal, *kept]))
 
+    def in_log(self) -> Iterator[Hold]:
+        """Yield the holds, each from the first message that it has to read from the log."""
+        below = self._topic.owed.runs.below
+        for one in self:
+            yield one._replace(ordinal=below) if one.kind.is_sparse and one.ordinal < below else one
+
+    def log_kept_from(self, *, once_copied: bool = False) -> int:
+        """Like `kept_from`, but without the messages that were copied, or that can be."""
+        log, copies = self._topic.log, once_copied and self._topic.owed.can_copy
+        kept = (x.ordinal for x in self.in_log() if x.keeps and not (copies and x.kind.is_sparse))
+        return log.gaps.skip(min([log.end_ordinal, *kept]))
+
     def backlog_start(self, hold: Hold) -> int:
         """Return where a hold's backlog starts, counting acknowledgements that are not durable."""
         if hold.kind is SUBSCRIPTION:
@@ -118,6 +134,8 @@ class Holds:
         if hold.kind is PEER:  # it does not get what came from there
             peers = topic.replication.peers()
             return sum(one.backlog_messages for one in peers if one.cluster == hold.name)
+        if hold.messages is not None:
+            return hold.messages
         return topic.log.messages_between(hold.ordinal, topic.log.end_ordinal)
 
     def preventing_deletion(self) -> list[Hold]:

@@ -22,6 +22,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.retention.future_timestamps import FutureTimestamps
 from broker.topic.retention.holds import Holds
+from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
 from magnetar.ids import EntryId
@@ -44,6 +45,7 @@ class RetentionHost(Protocol):
     policies: TopicPolicies
     compactor: Compactor
     holds: Holds
+    owed: OwedKeeper
     tenant_quota: TenantQuota
 
     async def write_checkpoint(self) -> None:
@@ -65,19 +67,30 @@ class Retention:
     async def apply(self) -> None:
         """Close the open ledger if that will free space soon, then delete the unneeded ledgers."""
         await self._skip_deleted_messages()
-        consumed = self._host.holds.kept_from()
-        if self._is_to_be_rolled(consumed):
+        holds = self._host.holds
+        consumed, once_copied = holds.log_kept_from(), holds.log_kept_from(once_copied=True)
+        if self._is_to_be_rolled(once_copied):
             await self._log.managed.roll()
-        deletable = await self.deletable(consumed)
-        gone = deletable[: await self.count_unretained(deletable, consumed)]
+        if once_copied > consumed or self._host.owed.runs.state.ledgers:
+            copied = await self._unretained(once_copied) if once_copied > consumed else []
+            await self._host.owed.maintain(await self._end_of(copied[-1]) if copied else 0)
+            consumed = holds.log_kept_from()
+        gone = await self._unretained(consumed)
         if start := min(self._log.offsets.start, consumed):  # retention does not keep these
             gone = max(gone, await self.deletable(start), key=len)
         if gone and _last_of(gone[-1]) > self._state.checkpoint_position:
             await self._host.write_checkpoint()
         # A seek may have rewound a subscription in the meantime.
-        if gone and self._host.holds.kept_from() >= consumed:
+        if gone and holds.log_kept_from() >= consumed:
             await self._delete(gone)
-        await self._host.compactor.expire_below(self._host.holds.kept_from())
+        await self._host.compactor.expire_below(holds.kept_from())
+
+    async def _unretained(self, consumed: int) -> list[LedgerInfo]:
+        deletable = await self.deletable(consumed)
+        return deletable[: await self.count_unretained(deletable, consumed)]
+
+    async def _end_of(self, info: LedgerInfo) -> int:
+        return await self._log.ordinal_after(_last_of(info))
 
     async def _delete(self, gone: Sequence[LedgerInfo]) -> None:
         """Delete these oldest ledgers. A run goes before any message that follows it (C7)."""

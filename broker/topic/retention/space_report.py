@@ -30,6 +30,7 @@ class LedgerUse(Enum):
     STATE = "subscriptions, producers and the schedule's progress"
     SCHEDULE = "delayed messages"
     COMPACTED = "compacted messages"
+    OWED = "messages that clients are owed after their retention"
     DELETED = "removed from the topic, but not deleted yet"
 
 
@@ -111,6 +112,7 @@ async def space_report(topic: Topic) -> SpaceReport:
             *_retained(topic),
             *_schedule(topic),
             *_compacted(topic),
+            *_owed(topic),
             *_deleted(topic),
         ),
     )
@@ -120,8 +122,10 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     log = topic.log
     found: list[LedgerSpace] = []
     topic.holds.refresh()
-    keeping = sorted((one for one in topic.holds if one.keeps), key=lambda one: one.ordinal)
-    consumed = topic.holds.kept_from()
+    keeping = sorted(
+        (one for one in topic.holds.in_log() if one.keeps), key=lambda one: one.ordinal
+    )
+    consumed = topic.holds.log_kept_from()
     deletable = await topic.retention.deletable(consumed)
     unretained = await topic.retention.count_unretained(deletable, consumed)
     kept = {info.ledger_id for info in deletable[unretained:]}
@@ -232,7 +236,22 @@ def _compacted(topic: Topic) -> list[LedgerSpace]:
     return [
         LedgerSpace(one, LedgerUse.COMPACTED, *sizes.get(one, (-1, 0)), 0, 0, in_use)
         for one in state.ledgers
+        if one not in state.owed.ledgers
     ]
+
+
+def _owed(topic: Topic) -> list[LedgerSpace]:
+    state, found = topic.owed.runs.state, []
+    sparse = [one for one in topic.holds if one.kind.is_sparse]
+    for run in state.runs:
+        holders = [_holder(one) for one in sparse if one.ordinal < run.horizon]
+        held_by = tuple(holders or [Holder(Reason.DUE, Reason.DUE.value)])
+        sizes = run.blocks, run.size_bytes
+        found.append(LedgerSpace(run.ledger_id, LedgerUse.OWED, *sizes, run.start, 0, held_by))
+    if state.unfinished is not None:
+        held_by = (Holder(Reason.OPEN, Reason.OPEN.value),)
+        found.append(LedgerSpace(state.unfinished, LedgerUse.OWED, -1, 0, 0, 0, held_by))
+    return found
 
 
 def _deleted(topic: Topic) -> list[LedgerSpace]:

@@ -17,9 +17,10 @@ async def close_ledgers(log: TopicLog) -> int | None:
     """Close the open ledger, and return the id of the newest closed ledger, or None."""
     await log.managed.roll()
     closed = [info.ledger_id for info in log.managed.record.ledgers if info.closed_ms]
-    if not closed and log.compacted_run is not None:
-        return log.compacted_run.last_entry[0]
-    return closed[-1] if closed else None
+    if not closed:
+        runs = (log.compacted_run, *log.managed.record.compaction.owed.runs)
+        return max((one.last_entry[0] for one in runs if one is not None), default=None)
+    return closed[-1]
 
 
 async def truncate(

@@ -392,7 +392,8 @@ class MqttStats:
         retained_messages: The number of retained messages.
         retained_bytes: The memory that they take.
         slowest_session: The client id, or the shared subscription, that needs the oldest message.
-        backlog_messages: The number of the topic's messages from that one on.
+        backlog_messages: The number of messages that it is owed. It is an upper bound if its
+            queue has been full since before the topic was loaded.
         problem: The reason why the clients wait for the topic's messages, or empty.
     """
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
+from magnetar import Client
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
@@ -62,3 +64,44 @@ async def test_half_messages_keep_the_decisions_made_since_the_backup(cluster):
         assert not await raw.receive("t")
         await raw.end("t", undecided)
         assert rocketmq.bodies(await raw.take("t")) == [b"undecided"]
+
+
+@pytest.mark.parametrize("is_copied_before", [False, True])
+async def test_a_session_goes_on_if_its_messages_were_moved_since(cluster, is_copied_before):
+    name = "persistent://public/default/mqtt"
+
+    def connected(client_id="", **options):
+        return mqtt.connected(cluster.brokers[BROKER].mqtt_address, client_id, **options)
+
+    async def is_log_deleted():
+        topic = cluster.brokers[BROKER].broker.registry.get(name)
+        await topic.log.managed.roll()
+        await topic.maintain()
+        return not (topic.log.managed.size_bytes or topic.owed.is_running)
+
+    async with connected("s", **mqtt.PERSISTENT) as subscriber:
+        await subscriber.subscribe("a")
+        await subscriber.disconnect()
+    async with (
+        connected() as publisher,
+        Client(f"magnetar://{cluster.brokers[BROKER].address}") as sdk,
+    ):
+        await sdk.admin.policies.set({"retention_minutes": 1, "retention_bytes": 0}, topic=name)
+        await publisher.publish("a", b"before")
+        if is_copied_before:
+            await eventually(is_log_deleted)
+        backup = await cluster.backup()
+        await publisher.publish("a", b"since")
+        await eventually(is_log_deleted)
+    for bookie in cluster.bookies.values():
+        bookie.garbage._absent_for_s = 0
+        await bookie.garbage.collect()  # only notes what is absent
+        await bookie.garbage.collect()
+
+    await cluster.restore(backup)
+
+    async with connected() as publisher:
+        await eventually(is_log_deleted)
+        await publisher.publish("a", b"new")
+    async with connected("s", **mqtt.PERSISTENT) as subscriber:
+        assert await subscriber.payloads() == [b"new"]

@@ -163,7 +163,9 @@ async def test_a_member_that_leaves_gives_its_messages_back(cluster):
     )
 
 
-async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
+async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster, monkeypatch):
+    monkeypatch.setattr("broker.topic.retention.owed_keeper.PAUSE_FACTOR", 0)
+    monkeypatch.setattr("broker.topic.retention.owed_keeper.WAIT_S", 60)
     await offline(cluster, "s", "a")
     publisher = await cluster.client()
 
@@ -183,7 +185,8 @@ async def test_the_log_keeps_what_a_session_needs_and_no_more(cluster):
     await eventually(lambda: cluster.topic.policies.retention_minutes)
     assert await trimmed() == 2
     await publisher.publish("a", b"wanted")
-    assert await trimmed() == 2
+    assert await trimmed() == 4
+    assert [one.messages for one in cluster.topic.owed.runs.state.runs] == [1]
     await cluster.reload("abandon")
     publisher = await cluster.client("s", **PERSISTENT)
     assert await publisher.payloads() == [b"wanted"]

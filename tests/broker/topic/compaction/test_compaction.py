@@ -229,11 +229,11 @@ async def test_a_failure_is_shown_and_the_next_owner_finishes_the_work(cluster, 
     await publish(cluster, "a=1 a=2")
     begin = CompactedStore.begin
 
-    async def refused(_store):
+    async def refused(_store, _listed):
         raise NotEnoughBookies("there are none")
 
-    async def endless(store):
-        await begin(store)
+    async def endless(store, listed):
+        await begin(store, listed)
         await asyncio.Event().wait()
 
     async def has_failed():

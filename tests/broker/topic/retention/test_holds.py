@@ -97,8 +97,10 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
     await topic.maintain()
     await topic.write_checkpoint()
 
-    (ledger, *_) = (await sdk.admin.topics.why_space(TOPIC)).ledgers
-    assert (ledger.use, [one.reason for one in ledger.held_by]) == ("messages", [kind.reason])
+    await until(lambda: not topic.owed.is_running)
+    use = "owed" if kind.is_sparse else "messages"
+    ledger = next(x for x in (await sdk.admin.topics.why_space(TOPIC)).ledgers if x.use == use)
+    assert [one.reason for one in ledger.held_by] == [kind.reason]
     stats = await sdk.admin.topics.stats(TOPIC)
     assert bool(stats.quota.backlog_bytes) == (kind not in (holds.TRANSACTION, holds.COMPACTION))
     state = decode_unloaded(encode_unloaded(topic.backlogs.unloaded_state()))

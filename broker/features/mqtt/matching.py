@@ -1,0 +1,92 @@
+"""Finds the messages in the log's entries, and the copies that subscriptions get of them."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from broker.features.mqtt.events_pb2 import Message
+from broker.features.mqtt.intake import PRODUCER_PREFIX
+from broker.features.mqtt.messages import Stored, heading_at, with_content
+from broker.features.mqtt.records import Queued, Subscribed
+from broker.features.mqtt.store import MqttSession, Subscribers
+from broker.features.mqtt.topic_tree import TopicTree
+from broker.topic.log.stored_entry import StoredEntry
+from magnetar.entry import EntryView, indexes_of, parse_prefix
+from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
+
+_log = logging.getLogger(__name__)
+
+
+class Found(NamedTuple):
+    """A message of the log, decoded as far as routing needs it."""
+
+    ordinal: int
+    heading: Message
+    is_local: bool
+    """Whether a client published it here, so that its session id is one of this topic."""
+    view: EntryView
+    batch_index: int
+    append_time_ms: int
+
+    def stored(self) -> Stored:
+        return with_content(self.heading, self.view, self.batch_index, self.append_time_ms)
+
+    def is_for(self, subscribed: Subscribed) -> bool:
+        """Return whether a subscription whose filter matches the topic gets this message."""
+        is_own = (
+            subscribed.no_local and self.is_local and subscribed.session == self.heading.session
+        )
+        return self.ordinal >= subscribed.first_ordinal and not is_own
+
+
+def messages_in(
+    topic: str, entries: Iterable[StoredEntry], first: int, end: int
+) -> Iterator[Found]:
+    """Yield the messages with ordinals in a range. A batch that cannot be decoded is logged."""
+    for entry in entries:
+        try:
+            view = entry.view()
+            is_own = view.header.producer_name.startswith(PRODUCER_PREFIX)
+            if not is_own:
+                view.verify_messages()
+        except (InvalidFrame, InvalidArgument, NotSupported) as error:
+            _log.error("%s: MQTT clients cannot get %s: %s", topic, entry.position, error)
+            continue
+        is_local = is_own and parse_prefix(entry.body)[0].origin is None
+        for index in indexes_of(entry.present):
+            if first <= (ordinal := entry.first_ordinal + index) < end:
+                heading = heading_at(view, index)
+                yield Found(ordinal, heading, is_local, view, index, entry.append_time_ms)
+
+
+def copy_for(
+    session: MqttSession, subscribers: TopicTree[Subscribers], found: Found
+) -> Queued | None:
+    """Return one session's copy of a message, or None if it does not subscribe to it."""
+    matching = subscribers.filters_for(found.heading.topic)
+    own = [{session: one[session]} for one in matching if session in one]
+    return matches(own, found).get(session)
+
+
+def matches(matching: list[Subscribers], found: Found) -> dict[MqttSession, Queued]:
+    """Return one copy per session, with the highest QoS of its matching subscriptions."""
+    heading, ordinal, copies = found.heading, found.ordinal, dict[MqttSession, Queued]()
+    qos, retain = heading.qos, heading.retain
+    for of_filter in matching:
+        for session, one in of_filter.items():
+            if (one.no_local or ordinal < one.first_ordinal) and not found.is_for(one):
+                continue
+            identifiers = one.identifier.to_bytes(4) if one.identifier else b""
+            copy = Queued(
+                session.id, ordinal, min(qos, one.qos), retain and one.keeps_retain, identifiers
+            )
+            if (other := copies.get(session)) is not None:
+                copy = copy._replace(
+                    qos=max(copy.qos, other.qos),
+                    retain=copy.retain or other.retain,
+                    identifiers=other.identifiers + identifiers,
+                )
+            copies[session] = copy
+    return copies
