@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from decimal import Decimal
+from itertools import accumulate
 from typing import Final
 
 from broker.features.mqtt.events_pb2 import Message as MqttMessage
@@ -23,6 +24,8 @@ REPLY_TOPIC_HEADER: Final = "x-reply-to-topic"
 CORRELATION_HEADER: Final = "x-correlation-id"
 WHOLE_TOPIC_HEADER: Final = "x-mqtt-topic"
 MAX_VALUE_BYTES: Final = 0xFFFF
+MAX_HEADERS_BYTES: Final = 120 << 10
+"""The headers must fit into one frame, or a consumer's client would close its connection."""
 
 _PAYLOAD_FORMAT: Final = 0x01
 _CONTENT_TYPE: Final = 0x03
@@ -66,7 +69,7 @@ def to_exchange(message: MqttMessage, append_time_ms: int, ttl_ms: int) -> Messa
     if not _is_short(key := routing_key_of(message.topic).encode()):
         key, headers[WHOLE_TOPIC_HEADER] = key[:MAX_SHORT_STRING_BYTES], message.topic
     if headers:
-        fields[Property.HEADERS] = encode_table(headers)
+        fields[Property.HEADERS] = _encode_headers(headers)
     properties = parse_properties(join_properties(fields))
     return Message(JOINED_EXCHANGE, key.decode(errors="ignore"), properties, message.payload)
 
@@ -96,6 +99,15 @@ def to_mqtt(message: Message, topic: str) -> MqttMessage:
         if name in texts and isinstance(value, str | int | float | Decimal):
             converted.user_properties.extend((name, texts[name]))
     return converted
+
+
+def _encode_headers(headers: Table) -> bytes:
+    """Leave out the largest headers, if all together exceed `MAX_HEADERS_BYTES`."""
+    if len(encoded := encode_table(headers)) <= MAX_HEADERS_BYTES:
+        return encoded
+    parts = sorted((encode_table({name: value}) for name, value in headers.items()), key=len)
+    totals = zip(parts, accumulate(map(len, parts)), strict=True)
+    return b"".join(part for part, total_bytes in totals if total_bytes <= MAX_HEADERS_BYTES)
 
 
 def _decode_properties(data: bytes) -> dict[int, bytes]:

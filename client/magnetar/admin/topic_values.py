@@ -428,7 +428,8 @@ class HoldStats:
 
     Attributes:
         kind: `"subscription"`, `"group"`, `"mqtt_session"`, `"transaction"`, `"peer"`,
-            `"compaction"`, or `"first_subscription"` while the topic keeps its messages for one.
+            `"exchange"`, `"compaction"`, or `"first_subscription"` while the topic keeps its
+            messages for one.
         name: The name of the subscription, group, session, transaction or peer.
         backlog_messages: The number of messages that it has not finished.
         oldest_backlog_ms: The time when the oldest of them was stored, in milliseconds since the

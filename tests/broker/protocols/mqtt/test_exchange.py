@@ -253,6 +253,8 @@ def test_mqtt_properties_become_those_that_rabbitmq_gives():
         },
         {"k": "v", "x-reply-to-topic": "r.s.t"},
     )
+    large = ["a", "x" * 65_000, "b", "x" * 64_000, "c", ""]
+    assert converted(user=large)[1].keys() == {"b", "c"}
     assert converted(content_type="é", correlation_data=b"\xff\0") == (
         {"DELIVERY_MODE": b"\2"},
         {"x-correlation-id": b"\xff\0"},
