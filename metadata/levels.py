@@ -123,6 +123,10 @@ RETAINED_RUNS: Final = 13
 """The format version that adds ledgers of retained MQTT messages, and positions in them."""
 OWED_RUNS: Final = 13
 """The format version from which owed messages are copied out of a log that retention deletes."""
+EXTENDED_FILTERS: Final = 13
+"""The format version from which a stored filter can use all of RocketMQ's SQL grammar."""
+GROUP_POLICIES: Final = 13
+"""The format version from which policies choose the order and the start of RocketMQ's groups."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

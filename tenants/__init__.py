@@ -5,6 +5,7 @@ Policies are validated before they are stored, and again when they are read.
 Modules, in reading order:
 
 - `policies`: the table of policies, with their defaults and limits
+- `group_policies`: reads the policies that have a value per consumer group of RocketMQ
 - `kafka_replicas`: what Kafka's replication factor and `min.insync.replicas` mean for the quorums
 - `timestamps`: how far a producer's timestamp can extend the retention
 - `resolver`: combines cluster, namespace and topic policies into a topic's effective policies

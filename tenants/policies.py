@@ -27,6 +27,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.quantity import count_of, unit_of
 from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
+from tenants.group_policies import START, check_group_policy
 
 UNLIMITED: Final = -1
 """The value that means no limit, in the policies that support it."""
@@ -169,6 +170,10 @@ class Setting:
                 raise PolicyError(
                     self.name, f"must be a text of at most {TEXT_CHARACTERS:,} characters"
                 )
+            try:
+                check_group_policy(self.name, str(value))
+            except InvalidArgument as error:
+                raise PolicyError(self.name, str(error)) from None
             return str(value).strip()
         if isinstance(value, str):
             value = self._number(value)
@@ -541,6 +546,17 @@ class TopicPolicies:
         "The topic configs that Kafka's clients have set, as a JSON object. Change them with"
         " Kafka's tools, which also set the matching policies.",
     )
+    rocketmq_group_order: str = _setting(
+        "",
+        "The order of RocketMQ's consumer groups, such as `archive:none,pay-*:fifo`. Other groups"
+        " have `key`: one message per key at a time.",
+        narrowest=Level.NAMESPACE,
+    )
+    rocketmq_group_start: str = _setting(
+        "",
+        "Where RocketMQ's consumer groups start in a topic that is new to them, such as"
+        " `audit:2026-01-31T09:30Z,*:latest`. Other groups start at `earliest`.",
+    )
 
     deduplication_is_set: bool = False
     """Whether `deduplication` is set at some level, and is not just the default."""
@@ -638,12 +654,12 @@ class TopicPolicies:
         """Return these policies adjusted for a dead-letter topic, so that its messages are not
         discarded unread.
 
-        An inherited message TTL is turned off, as is an inherited backlog quota that evicts
-        messages. Inherited retention does not apply while the topic has no subscription. Policies
-        that are set on the topic itself still apply.
+        An inherited message TTL is turned off, as are an inherited backlog quota that evicts
+        messages and an inherited start of groups. Inherited retention does not apply while the
+        topic has no subscription. Policies that are set on the topic itself still apply.
         """
         own = self.set_for_topic
-        lifted: dict[str, Any] = {"message_ttl_ms": 0}
+        lifted: dict[str, Any] = {"message_ttl_ms": 0, START: ""}
         if (
             self.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
             and "backlog_quota_policy" not in own

@@ -511,6 +511,8 @@ class OpenConsumer:
     """If true, the consumer gets only what compaction has kept of the compacted messages."""
     shares_compacted: bool = False
     """If true, a shared subscription may have `read_compacted`, as Kafka's share groups need."""
+    is_group_member: bool = False
+    """If true, this pull consumer may have its own filter, and may change the order in use."""
 
 
 @dataclass(frozen=True, slots=True)

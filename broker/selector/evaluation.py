@@ -31,6 +31,7 @@ from broker.selector.expression import (
     Expression,
     Field,
     FieldName,
+    HasText,
     In,
     IsNull,
     Like,
@@ -39,6 +40,7 @@ from broker.selector.expression import (
     Not,
     Or,
     Property,
+    TextOperator,
     TruthLiteral,
     ValueKind,
     kind_of,
@@ -82,6 +84,11 @@ _CALCULATE: dict[Arithmetic, Callable[[Any, Any], Number]] = {
     Arithmetic.MULTIPLY: operator.mul,
     Arithmetic.DIVIDE: operator.truediv,
 }
+_HAS_TEXT: dict[TextOperator, Callable[[str, str], bool]] = {
+    TextOperator.CONTAINS: operator.contains,
+    TextOperator.STARTSWITH: str.startswith,
+    TextOperator.ENDSWITH: str.endswith,
+}
 
 
 def number_of(text: str) -> Number | None:
@@ -121,6 +128,8 @@ def condition_of(expression: Expression) -> Condition:
             return _in(expression)
         case Like():
             return _like(expression)
+        case HasText():
+            return _has_text(expression)
         case IsNull(operand=operand):
             value = _value(operand)
             return lambda fields: value(fields) is None
@@ -231,6 +240,17 @@ def _like(expression: Like) -> Condition:
     def evaluate(fields: Fields) -> Truth:
         text = operand(fields)
         return None if text is None else pattern.matches(text)
+
+    return evaluate
+
+
+def _has_text(expression: HasText) -> Condition:
+    has, text, is_negated = _HAS_TEXT[expression.operator], expression.text, expression.is_negated
+    operand = _converted(expression.operand, ValueKind.TEXT)
+
+    def evaluate(fields: Fields) -> Truth:
+        value = operand(fields)
+        return bool(text) and value is not None and has(value, text) is not is_negated
 
     return evaluate
 

@@ -55,6 +55,12 @@ class Arithmetic(Enum):
     DIVIDE = "/"
 
 
+class TextOperator(Enum):
+    CONTAINS = "CONTAINS"
+    STARTSWITH = "STARTSWITH"
+    ENDSWITH = "ENDSWITH"
+
+
 @dataclass(frozen=True, slots=True)
 class Literal:
     value: str | int | float
@@ -130,8 +136,18 @@ class Like:
 
 
 @dataclass(frozen=True, slots=True)
+class HasText:
+    """As in RocketMQ, it is false for a missing value or an empty `text`, even if `is_negated`."""
+
+    operator: TextOperator
+    operand: Expression
+    text: str
+    is_negated: bool
+
+
+@dataclass(frozen=True, slots=True)
 class IsNull:
-    operand: Property | BodyValue | Field
+    operand: Expression
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +177,7 @@ Expression = (
     | Between
     | In
     | Like
+    | HasText
     | IsNull
     | Not
     | And
@@ -187,7 +204,7 @@ def parts_of(expression: Expression) -> tuple[Expression, ...]:
     match expression:
         case Negative(operand=operand) | Not(operand=operand) | IsNull(operand=operand):
             return (operand,)
-        case Like(operand=operand) | In(operand=operand):
+        case Like(operand=operand) | In(operand=operand) | HasText(operand=operand):
             return (operand,)
         case Calculate(left=left, right=right) | Compare(left=left, right=right):
             return left, right

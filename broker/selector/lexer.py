@@ -76,6 +76,8 @@ _PATTERN = re.compile(
 )
 _STEP = r'\.([\w$]+)|\."((?:[^"]|"")*+)"|\[([0-9]+)\]'
 _PATTERN_WITH_BODY = re.compile(rf"(?P<body>body(?![\w$])(?:{_STEP})*+)|{_PATTERN.pattern}")
+_EXTENSION = re.compile(r"--[^\n\r]*+[\n\r]|/\*.*?\*/|(?P<long>[0-9]{1,19})[lL](?!\w)", re.DOTALL)
+"""A comment, or an integer with Java's suffix."""
 _ADVICE = {
     "!": "unexpected '!'; write <> for not equal",
     "'": "unterminated string; close it with '",
@@ -86,10 +88,11 @@ _ADVICE = {
 }
 
 
-def tokens_of(text: str, *, with_body: bool = False) -> list[Token]:
+def tokens_of(text: str, *, with_body: bool = False, is_extended: bool = False) -> list[Token]:
     """Return the tokens of `text`, followed by END. Raises FilterSyntaxError.
 
-    If `with_body` is true, `body` starts a path into the payload instead of a property name.
+    If `with_body` is true, `body` starts a path into the payload instead of a property name. If
+    `is_extended` is true, comments are skipped, and an integer may end with `L`.
     """
     if len(text) > MAX_FILTER_CHARACTERS:
         raise FilterSyntaxError(
@@ -100,6 +103,11 @@ def tokens_of(text: str, *, with_body: bool = False) -> list[Token]:
     found: list[Token] = []
     at = 0
     while at < len(text):
+        if is_extended and (match := _EXTENSION.match(text, at)):
+            if match["long"]:
+                found.append(Token(Kind.NUMBER, match["long"], at))
+            at = match.end()
+            continue
         match = (_PATTERN_WITH_BODY if with_body else _PATTERN).match(text, at)
         if match is None:
             advice = _ADVICE.get(text[at], f"unexpected character {text[at]!r}")

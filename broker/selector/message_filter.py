@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from broker.selector.evaluation import Condition, condition_of
 from broker.selector.expression import Expression, FieldName, size_of, wildcards_of
 from broker.selector.json_body import text_at
-from broker.selector.parser import parse_expression
+from broker.selector.parser import parse_basic, parse_expression
 from broker.selector.tags import parse_tags
 from magnetar.entry import EntryView
 
@@ -29,6 +30,8 @@ class MessageFilter:
     """The maximum number of evaluation steps per message, ignoring the length of its strings."""
     wildcards: int = field(compare=False)
     """The total length of the LIKE patterns that contain `_`."""
+    is_extended: bool = field(compare=False)
+    """Whether the expression uses syntax that release 0.3 cannot parse."""
 
     def __str__(self) -> str:
         parts = []
@@ -45,13 +48,28 @@ class MessageFilter:
         return self.condition is None or self.condition(MessageFields(view, index)) is True
 
 
+class AnyFilter:
+    """Matches the messages that at least one of several filters matches."""
+
+    def __init__(self, filters: Iterable[MessageFilter]) -> None:
+        self._filters = tuple(filters)
+        self.steps = sum(one.steps for one in self._filters)
+        self.wildcards = sum(one.wildcards for one in self._filters)
+
+    def wants(self, view: EntryView, index: int) -> bool:
+        """Return whether message `index` matches. Raises InvalidFrame if it cannot be decoded."""
+        return any(one.wants(view, index) for one in self._filters)
+
+
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     """Parse tags and an expression into a filter.
 
     Return None if there is no tag restriction and no expression. Raises FilterSyntaxError.
     """
     wanted = parse_tags(tags)
-    parsed = parse_expression(expression) if expression.strip() else None
+    parsed = basic = None
+    if expression.strip():
+        parsed = (basic := parse_basic(expression)) or parse_expression(expression)
     if wanted is None and parsed is None:
         return None
     return MessageFilter(
@@ -62,6 +80,7 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
         None if parsed is None else condition_of(parsed),
         2 if parsed is None else 2 + size_of(parsed),
         0 if parsed is None else wildcards_of(parsed),
+        parsed is not basic,
     )
 
 

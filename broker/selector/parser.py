@@ -1,8 +1,12 @@
 """Parses tokens into an expression by precedence climbing, with limits on depth and size.
 
 The operators, from lowest to highest precedence, are OR, AND, NOT, comparisons (`= <> < <= > >= IN
-LIKE BETWEEN IS`), `+ -`, `* /` and the unary sign. Static types are checked here, so that `price >
-'a' + 1` fails when the consumer subscribes instead of silently matching nothing.
+LIKE BETWEEN IS CONTAINS STARTSWITH ENDSWITH`), `+ -`, `* /` and the unary sign. Static types are
+checked here, so that `price > 'a' + 1` fails when the consumer subscribes instead of silently
+matching nothing.
+
+The basic syntax is that of release 0.3. The extended syntax adds the rest of RocketMQ's grammar. It
+is tried second, so a valid basic expression keeps its meaning, even if it has `--` in it.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from broker.selector.expression import (
     Expression,
     Field,
     FieldName,
+    HasText,
     In,
     IsNull,
     Like,
@@ -29,6 +34,7 @@ from broker.selector.expression import (
     Not,
     Or,
     Property,
+    TextOperator,
     TruthLiteral,
     ValueKind,
     height_of,
@@ -45,6 +51,7 @@ _OR, _AND, _NOT, _COMPARE, _SUM, _PRODUCT, _SIGN = range(1, 8)
 _COMPARISONS = {one.value: one for one in Comparison}
 _SUMS = {one.value: one for one in (Arithmetic.ADD, Arithmetic.SUBTRACT)}
 _PRODUCTS = {one.value: one for one in (Arithmetic.MULTIPLY, Arithmetic.DIVIDE)}
+_TEXT_OPERATORS = {one.value: one for one in TextOperator}
 _FIELDS = {one.value: one for one in FieldName}
 _ROCKETMQ_NAMES = {"TAGS": FieldName.TAG, "KEYS": FieldName.KEY}
 """Maps RocketMQ's reserved names to message fields.
@@ -64,13 +71,22 @@ def parse_expression(text: str, *, with_body: bool = False) -> Expression:
     If `with_body` is true, names such as `body.order.id` refer to the JSON payload. In a
     subscription's filter they are property names.
     """
-    return _Parser(text, with_body).parse()
+    return parse_basic(text, with_body=with_body) or _Parser(text, with_body, True).parse()
+
+
+def parse_basic(text: str, *, with_body: bool = False) -> Expression | None:
+    """Parse an expression. Return None if it is invalid, or needs the extended syntax."""
+    try:
+        return _Parser(text, with_body, False).parse()
+    except FilterSyntaxError:
+        return None
 
 
 class _Parser:
-    def __init__(self, text: str, with_body: bool) -> None:
+    def __init__(self, text: str, with_body: bool, is_extended: bool) -> None:
         self._text = text
-        self._tokens = tokens_of(text, with_body=with_body)
+        self._is_extended = is_extended
+        self._tokens = tokens_of(text, with_body=with_body, is_extended=is_extended)
         self._at = 0
         self._nodes = 0
         self._depth = 0
@@ -148,9 +164,16 @@ class _Parser:
             return _AND
         if self._is("IN", "LIKE", "BETWEEN", "IS", "NOT", *_COMPARISONS):
             return _COMPARE
+        if self._text_operator(self._peek()) is not None:
+            return _COMPARE
         if self._is(*_SUMS):
             return _SUM
         return _PRODUCT if self._is(*_PRODUCTS) else 0
+
+    def _text_operator(self, token: Token) -> TextOperator | None:
+        """These words are not keywords, so that they can also be the names of properties."""
+        is_word = self._is_extended and token.kind is Kind.NAME and not token.quoted
+        return _TEXT_OPERATORS.get(token.text.upper()) if is_word else None
 
     def _prefix(self) -> Expression:
         token = self._next()
@@ -173,6 +196,9 @@ class _Parser:
             return inside
         if token.kind is Kind.NAME:
             return self._name(token)
+        if self._is_extended and token.kind is Kind.KEYWORD and token.text in ("LIKE", "ESCAPE"):
+            written = self._text[token.offset : token.offset + len(token.text)]
+            return self._node(Property(written), token)  # RocketMQ does not reserve these words
         if token.kind is Kind.BODY:
             return self._node(BodyValue(path_of(token)), token)
         return self._literal(token)
@@ -212,7 +238,7 @@ class _Parser:
             return self._chain(left, start, precedence)
         if precedence == _COMPARE:
             found = self._comparison(left, start)
-            if self._precedence() == _COMPARE:
+            if self._precedence() == _COMPARE and not self._is_test_of_condition():
                 self._fail("comparisons cannot be chained; join them with AND")
             return found
         self._next()
@@ -222,6 +248,12 @@ class _Parser:
             self._check_kind(operand, _NUMBER, place, "an arithmetic operand")
         signs = _SUMS if precedence == _SUM else _PRODUCTS
         return self._node(Calculate(signs[token.text], left, right), token)
+
+    def _is_test_of_condition(self) -> bool:
+        """Return whether `IS`, or a comparison with TRUE or FALSE, is next."""
+        operand = self._tokens[self._at + 1]
+        is_truth = operand.kind is Kind.KEYWORD and operand.text in ("TRUE", "FALSE")
+        return self._is_extended and (self._is("IS") or (self._is("=", "<>") and is_truth))
 
     def _chain(self, first: Expression, start: Token, precedence: int) -> Expression:
         """Parse `a AND b AND c` (or the same with OR) as one node, so that long chains stay
@@ -245,12 +277,18 @@ class _Parser:
         if token.text == "IS":
             negated = self._skip("NOT")
             self._expect("NULL")
-            if not isinstance(left, Property | BodyValue | Field):
-                self._fail("IS NULL applies only to a property or a message field", start)
+            is_condition = self._is_extended and kind_of(left) is ValueKind.TRUTH
+            if not (is_condition or isinstance(left, Property | BodyValue | Field)):
+                self._fail("IS NULL applies only to a property, a field or a condition", start)
             return self._negated(self._node(IsNull(left), token), negated)
         negated = token.text == "NOT"
         if negated:
             token = self._next()
+        if (operator := self._text_operator(token)) is not None:
+            self._check_kind(left, _TEXT, start, f"the left operand of {operator.value}")
+            if (text := self._next()).kind is not Kind.TEXT:
+                self._fail(f"expected a string in single quotes, found {text}", text)
+            return self._node(HasText(operator, left, text.text, negated), token)
         match token.text if token.kind is Kind.KEYWORD else "":
             case "IN":
                 return self._negated(self._in(left, token), negated)
@@ -258,7 +296,8 @@ class _Parser:
                 return self._negated(self._like(left, start, token), negated)
             case "BETWEEN":
                 return self._negated(self._between(left, token), negated)
-        self._fail(f"expected IN, LIKE or BETWEEN after NOT, found {token}", token)
+        words = "IN, LIKE, BETWEEN, CONTAINS, STARTSWITH or ENDSWITH"
+        self._fail(f"expected {words} after NOT, found {token}", token)
 
     def _negated(self, found: Expression, negated: bool) -> Expression:
         return Not(found) if negated else found

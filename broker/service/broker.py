@@ -42,7 +42,9 @@ from broker.cluster.catalog.topic_watches import namespace_of
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.features.groups.offsets_topic import is_offsets_producer
 from broker.peers.sharing import Sharing
+from broker.selector import MessageFilter
 from broker.service.context import BrokerContext
+from broker.service.group_requests import with_group_order, with_group_start
 from broker.service.parts import BrokerParts
 from broker.service.runner import BrokerRunner
 from broker.topic.dispatch.consumer_session import ConsumerSession
@@ -65,7 +67,7 @@ from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import broker_at
-from metadata.levels import FIFO_SUBSCRIPTIONS
+from metadata.levels import EXTENDED_FILTERS, FIFO_SUBSCRIPTIONS, GROUP_POLICIES
 from metadata.store import Cancel, SessionState
 
 Result = TypeVar("Result")
@@ -312,6 +314,14 @@ class Broker:
         if self.format_level() < FIFO_SUBSCRIPTIONS:
             raise NotSupported("FIFO delivery needs this release on all servers; upgrade them")
 
+    def check_filter_is_supported(self, wanted: MessageFilter | None) -> None:
+        """Raise NotSupported if a broker of the cluster could not parse the stored filter."""
+        if wanted is not None and wanted.is_extended and self.format_level() < EXTENDED_FILTERS:
+            raise NotSupported(
+                f"the {wanted} has syntax that needs this release on all servers; upgrade them, or"
+                " write it with LIKE and without comments"
+            )
+
     async def open_consumer(
         self,
         principal: Principal,
@@ -350,7 +360,12 @@ class Broker:
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
         if request.subscribe_only and existing is not None:
             return PullResult(None, [], False)
+        has_policies = opening.is_group_member and self.format_level() >= GROUP_POLICIES
+        if has_policies:
+            opening = with_group_start(opening, opened.policies)
         opening = await self.topic_subscriptions.admit(opened, opening)
+        if has_policies:  # each partition switches by itself
+            opening = with_group_order(opening, opened.policies)
         if use.error is not None:
             raise use.error
         return await self._reauthorizer.during(
@@ -478,6 +493,8 @@ class Broker:
         check_consumer_name(request.consumer_name)
         if request.hold_failed_keys is HoldFailedKeys.FIFO:
             self.check_fifo_is_supported()
+        if request.subscription:
+            self.check_filter_is_supported(request.filter)
         if request.schema is not None and request.joining is Joining.NEW:
             await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:

@@ -52,7 +52,8 @@ _NOT_PER_PORT = {
         schema_compatibility schema_auto_update""",
     "It refuses a call of an administrator, not a client of a port.": f"{OF_TENANT}max_users",
     "It is an option of one protocol.": """
-        mqtt_joins_amq_topic kafka_delay_headers kafka_replication_factor kafka_configs""",
+        mqtt_joins_amq_topic kafka_delay_headers kafka_replication_factor kafka_configs
+        rocketmq_group_order rocketmq_group_start""",
 }
 NOT_PER_PORT = {name: why for why, names in _NOT_PER_PORT.items() for name in names.split()}
 """The reason why a setting has no check."""

@@ -177,6 +177,8 @@ def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
     found = topic.state.subscriptions.get(name)
     if found is None or found.deleted:
         return False
+    if request.is_group_member and found.delete_record is not None:
+        return True  # each partition follows the settings of its members
     wanted = settings_of(request, topic.name)
     agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
     return found.delete_record is not None and agreed == found.settings

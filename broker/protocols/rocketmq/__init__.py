@@ -6,6 +6,7 @@
 - `routes`: tells clients where to send their requests.
 - `producing`: sends and recalls messages, and ends transactions.
 - `consuming`: receives and settles messages.
+- `dead_letter_queues`: the topics behind `%DLQ%GROUP`.
 - `renewals`: renews the leases of push consumers.
 - `telemetry`: each client's stream, which carries its settings.
 - `check_back`: asks producers about undecided half messages.

@@ -22,6 +22,7 @@ from tenants.users import is_access_key
 
 SCHEME: Final = "MQv2-HMAC-SHA1 "
 MAX_NAME_CHARACTERS: Final = 255
+RETRY_PREFIX: Final = "%RETRY%"
 
 
 class Group(NamedTuple):
@@ -40,6 +41,8 @@ class Caller:
     namespace: str
     """The namespace of the resources that name none."""
     timeout_s: float | None = None
+    connected_ms: int = 0
+    """When the client opened its telemetry stream to this broker, or 0 if it has none."""
 
     @property
     def key(self) -> tuple[str, str]:
@@ -50,6 +53,12 @@ class Caller:
         """Return the topic that a resource names. Raises InvalidTopicName or Refusal."""
         namespace = full_namespace(resource.resource_namespace or self.namespace)
         name = TopicName.parse(f"persistent://{namespace}/{resource.name}")
+        if name.local.startswith(RETRY_PREFIX):
+            raise Refusal(
+                Code.ILLEGAL_TOPIC,
+                f"there is no retry topic {name.local}: a failed message is delivered again from"
+                " its own topic; use that topic, or %DLQ%GROUP for dead letters",
+            )
         if name.partition >= 0:
             raise Refusal(
                 Code.ILLEGAL_TOPIC,

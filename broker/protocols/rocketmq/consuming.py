@@ -1,25 +1,35 @@
 """Receives and settles messages.
 
-A consumer group is a shared subscription with FIFO delivery. A receipt handle is an ack id, after a
-letter for the kind of consumer: the two kinds mean different things by ChangeInvisibleDuration.
+A consumer group is a shared subscription. A receipt handle is an ack id, after a letter for the
+kind of consumer: the two kinds mean different things by ChangeInvisibleDuration. For `%DLQ%GROUP`,
+a space and the name of the message's topic follow.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
+from broker.protocols.handler import HandlerContext
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller, Group
 from broker.protocols.rocketmq.conversion import incoming, ms_of, time_of
+from broker.protocols.rocketmq.dead_letter_queues import DeadLetterQueues, is_dead_letter_queue
 from broker.protocols.rocketmq.errors import OK, Code, refusing, status_of
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.selector.message_filter import parse_filter
-from broker.service.gateway.gateway import Gateway, GatewayRequest
-from broker.service.gateway.values import MAX_MESSAGES, ReceivedMessage, ReceiveOptions, check_count
+from broker.service.gateway.gateway import GatewayRequest
+from broker.service.gateway.values import (
+    MAX_MESSAGES,
+    Received,
+    ReceivedMessage,
+    ReceiveOptions,
+    check_count,
+)
 from magnetar.argument_range import check_range
 from magnetar.errors import (
     InvalidArgument,
@@ -31,11 +41,14 @@ from magnetar.errors import (
     TopicTerminated,
 )
 from magnetar.receiving.pull import MAX_WAIT_MS
+from magnetar.topic import TopicName
 
 PUSH: Final = "p"
 SIMPLE: Final = "s"
 RESPONSE_MARGIN_S: Final = 0.5
 """A long poll ends this long before the call's deadline."""
+DEAD_LETTER_POLL_S: Final = 0.5
+"""The pause between two rounds through the topics of a `%DLQ%GROUP`."""
 
 Write = Callable[[pb.ReceiveMessageResponse], Awaitable[None]]
 
@@ -43,9 +56,10 @@ Write = Callable[[pb.ReceiveMessageResponse], Awaitable[None]]
 class Consuming:
     """Handles the calls of simple consumers and push consumers."""
 
-    def __init__(self, gateway: Gateway, renewals: Renewals) -> None:
-        self._gateway = gateway
-        self._settings = gateway.broker.settings
+    def __init__(self, context: HandlerContext, renewals: Renewals) -> None:
+        self._gateway = context.gateway
+        self._settings = context.broker.settings
+        self._dead_letter_queues = DeadLetterQueues(context)
         self._renewals = renewals
 
     async def receive(
@@ -55,12 +69,12 @@ class Consuming:
         group = caller.group(request.message_queue.topic, request.group)
         if request.auto_renew:
             await self._renewals.give_back_attempt(caller, group, request.attempt_id)
-        options = self._options(caller, request)
-        async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
-            topic = Resource.named(topic=group.topic)
-            use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
-            received = await allowed.receive(options)
-        use.count_out(len(received.messages), sum(len(one.payload) for one in received.messages))
+        options, source = self._options(caller, request), ""
+        if is_dead_letter_queue(TopicName.parse(group.topic)):
+            group, received = await self._lease_dead_letters(caller, group, options, request)
+            source = f" {TopicName.parse(group.topic).local}"
+        else:
+            received = await self._lease(caller, group, options)
         if received.end_of_topic:  # after an empty response, the client would poll without a pause
             raise TopicTerminated(f"{group.topic} is terminated, and has no more messages")
         if ack_ids := [one.ack_id for one in received.messages]:
@@ -70,11 +84,63 @@ class Consuming:
                 now = time_of(self._gateway.broker.clock.wall_ms())
                 await write(pb.ReceiveMessageResponse(delivery_timestamp=now))
                 for one in received.messages:
-                    await write(_response(one, request, options.lease_ms))
+                    await write(_response(one, request, options.lease_ms, source))
             except BaseException:
                 self._renewals.forget(caller, group, ack_ids)
                 raise
         return pb.ReceiveMessageResponse(status=OK)
+
+    async def _lease(self, caller: Caller, group: Group, options: ReceiveOptions) -> Received:
+        async with self._gateway.request(caller.principal, CONSUME, *group) as allowed:
+            topic = Resource.named(topic=group.topic)
+            use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
+            received = await allowed.receive(options)
+        use.count_out(len(received.messages), sum(len(one.payload) for one in received.messages))
+        return received
+
+    async def _lease_dead_letters(
+        self,
+        caller: Caller,
+        queue: Group,
+        options: ReceiveOptions,
+        request: pb.ReceiveMessageRequest,
+    ) -> tuple[Group, Received]:
+        """Lease the messages of one topic of a `%DLQ%GROUP`.
+
+        The error of a topic is raised only if no other has messages. Raises TopicNotFound if there
+        is no topic by the end of the wait.
+        """
+        broker, name = self._gateway.broker, TopicName.parse(queue.topic)
+        end_s = broker.clock.monotonic_s() + options.wait_ms / 1000
+        while True:
+            async with self._gateway.request(caller.principal, CONSUME, *queue):
+                topics = await self._dead_letter_queues.topics_of(name)
+            groups = [Group(topic, queue.name) for topic in topics]
+            for group in groups if request.auto_renew else ():
+                await self._renewals.give_back_attempt(caller, group, request.attempt_id)
+            failure, is_found = None, False
+            for group in groups:
+                if await broker.catalog.find(TopicName.parse(group.topic)) is None:
+                    continue  # receiving would create it again
+                is_found = True
+                try:
+                    received = await self._lease(caller, group, replace(options, wait_ms=0))
+                except MagnetarError as error:
+                    failure = error
+                    continue
+                if received.messages:
+                    return group, received
+            if failure is not None:
+                raise failure
+            if (left_s := end_s - broker.clock.monotonic_s()) <= 0:
+                break
+            await broker.clock.sleep(min(left_s, DEAD_LETTER_POLL_S))
+        if not is_found:
+            raise TopicNotFound(
+                f"{name.local} does not exist before the group's first dead letter; check the"
+                " group's name, and whether its subscriptions name other dead-letter topics"
+            )
+        return queue, Received()
 
     def _options(self, caller: Caller, request: pb.ReceiveMessageRequest) -> ReceiveOptions:
         check_range("the batch size", request.batch_size, 1, 2**31)
@@ -104,7 +170,8 @@ class Consuming:
             filter=expression,
             tags=tags,
             max_deliveries=self._settings.rocketmq.max_attempts,
-            fifo=True,
+            is_group_member=True,
+            subscribed_ms=caller.connected_ms,
         )
 
     def _invisible_ms(self, duration: pb.Time, min_ms: int) -> int:
@@ -134,13 +201,13 @@ class Consuming:
         return response
 
     async def _acknowledge(self, caller: Caller, group: Group, handles: Sequence[str]) -> pb.Status:
-        ack_ids = [one[1:] for one in handles]
         try:
-            async with self._settling(caller, group) as allowed:
-                await allowed.acknowledge(ack_ids)
+            for source, ack_ids in _ack_ids(group, handles).items():
+                async with self._settling(caller, source) as allowed:
+                    await allowed.acknowledge(ack_ids)
+                self._renewals.forget(caller, source, ack_ids)
         except MagnetarError as error:
             return status_of(error)
-        self._renewals.forget(caller, group, ack_ids)
         return OK
 
     async def change_invisible_duration(
@@ -149,7 +216,8 @@ class Consuming:
         """Extend a simple consumer's lease, or redeliver a push consumer's message later."""
         handle, status = request.receipt_handle, OK
         try:
-            group, ack_ids = caller.group(request.topic, request.group), [handle[1:]]
+            named = caller.group(request.topic, request.group)
+            [(group, ack_ids)] = _ack_ids(named, [handle]).items()
             duration_ms = self._invisible_ms(request.invisible_duration, 0)
             if request.suspend:
                 raise NotSupported("a message cannot be suspended; report a failure instead")
@@ -168,7 +236,8 @@ class Consuming:
         self, caller: Caller, request: pb.ForwardMessageToDeadLetterQueueRequest
     ) -> pb.StatusResponse:
         """Dead-letter a message that its consumer has given up on."""
-        group, ack_ids = caller.group(request.topic, request.group), [request.receipt_handle[1:]]
+        named = caller.group(request.topic, request.group)
+        [(group, ack_ids)] = _ack_ids(named, [request.receipt_handle]).items()
         async with self._settling(caller, group) as allowed:
             await allowed.fail_leased(ack_ids, None, "the consumer gave up")
         self._renewals.forget(caller, group, ack_ids)
@@ -183,6 +252,20 @@ class Consuming:
                 yield allowed
 
 
+def _ack_ids(group: Group, handles: Sequence[str]) -> dict[Group, list[str]]:
+    """Return the ack ids in receipt handles, by the subscription that delivered them."""
+    topic = TopicName.parse(group.topic)
+    if not is_dead_letter_queue(topic):
+        return {group: [one[1:] for one in handles]}
+    found: dict[Group, list[str]] = {}
+    for handle in handles:
+        ack_id, _, local = handle[1:].partition(" ")
+        with refusing(Code.INVALID_RECEIPT_HANDLE):
+            source = TopicName.parse(replace(topic, local=local or topic.local).full)
+        found.setdefault(Group(source.full, group.name), []).append(ack_id)
+    return found
+
+
 def _filter(given: pb.FilterExpression) -> tuple[str, str]:
     """Return the tags and the expression."""
     with refusing(Code.ILLEGAL_FILTER_EXPRESSION):
@@ -194,11 +277,11 @@ def _filter(given: pb.FilterExpression) -> tuple[str, str]:
 
 
 def _response(
-    one: ReceivedMessage, request: pb.ReceiveMessageRequest, lease_ms: int
+    one: ReceivedMessage, request: pb.ReceiveMessageRequest, lease_ms: int, source: str
 ) -> pb.ReceiveMessageResponse:
     message = incoming(one, request.message_queue.topic, one.message_id)
     system = message.system_properties
-    system.receipt_handle = (PUSH if request.auto_renew else SIMPLE) + one.ack_id
+    system.receipt_handle = (PUSH if request.auto_renew else SIMPLE) + one.ack_id + source
     system.delivery_attempt = one.redelivery_count + 1
     system.invisible_duration.CopyFrom(time_of(lease_ms))
     return pb.ReceiveMessageResponse(message=message)

@@ -9,6 +9,7 @@ from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.conversion import SERVED_TYPES
+from broker.protocols.rocketmq.dead_letter_queues import is_dead_letter_queue
 from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from magnetar.errors import TopicNotFound
@@ -46,7 +47,8 @@ class Routes:
         try:  # clients repeat this call, so it must not create a topic that was deleted
             await self._broker.lookup(caller.principal, name.full, create=False, load=False)
         except TopicNotFound:
-            if not (await self._broker.resolver.resolve(name)).auto_create_topics:
+            policies = await self._broker.resolver.resolve(name)
+            if not (policies.auto_create_topics or is_dead_letter_queue(name)):
                 raise
         return pb.MessageQueue(
             topic=topic,

@@ -55,7 +55,7 @@ class Service:
         self.renewals = Renewals(context.gateway)
         self._routes = Routes(context.broker)
         self._producing = Producing(context, self.telemetry)
-        self._consuming = Consuming(context.gateway, self.renewals)
+        self._consuming = Consuming(context, self.renewals)
 
     def handlers(self) -> grpc.GenericRpcHandler:
         """Return the gRPC handler for all methods of the service."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -13,14 +14,16 @@ from broker.api.refusal import Refusal
 from broker.protocols.credentials import full_namespace
 from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.protocols.rocketmq.caller import Caller
+from broker.protocols.rocketmq.caller import MAX_NAME_CHARACTERS, Caller
 from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from broker.settings import BrokerSettings
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
+from metadata.levels import GROUP_POLICIES
+from tenants.group_policies import Order, order_of
 
 MAX_TOPICS: Final = 1_000
 """The limit of one producer's topics."""
@@ -75,6 +78,7 @@ class Telemetry:
         """Return the caller of a call with the connection of its telemetry stream, if any."""
         if (stream := self._newest.get(caller.key)) is None:
             return caller
+        caller = replace(caller, connected_ms=stream.caller.connected_ms)
         return _with_connection(caller, stream.caller.principal.connection)
 
     async def serve(self, caller: Caller, context: Any, read: Read, write: Write) -> None:
@@ -91,6 +95,7 @@ class Telemetry:
             headers.get("x-mq-language"), headers.get("x-mq-client-version"), caller.client_id
         )
         register.admit(entry, principal, tenant)
+        caller = replace(caller, connected_ms=self._broker.clock.wall_ms())
         try:
             await self._serve(_with_connection(caller, entry), read, write)
         finally:
@@ -126,10 +131,19 @@ class Telemetry:
     async def _read_all(self, stream: Stream, read: Read) -> None:
         while (command := await read()) is not None:
             if command.HasField("settings"):
-                settings = settings_for(command.settings, self._broker.settings)
+                is_fifo = await self._is_fifo(stream.caller, command.settings.subscription.group)
+                settings = settings_for(command.settings, self._broker.settings, is_fifo=is_fifo)
                 for name in command.settings.publishing.topics:
                     stream.add_topic(stream.caller.topic(name), name)
                 await stream.outbox.put(pb.TelemetryCommand(status=OK, settings=settings))
+
+    async def _is_fifo(self, caller: Caller, group: pb.Resource) -> bool:
+        if group.name and self._broker.format_level() >= GROUP_POLICIES:
+            topic = caller.topic(pb.Resource(resource_namespace=group.resource_namespace, name="-"))
+            with suppress(TopicNotFound):  # the client learns of a missing namespace by its route
+                policy = (await self._broker.resolver.resolve(topic)).rocketmq_group_order
+                return order_of(policy, group.name[:MAX_NAME_CHARACTERS]) is Order.FIFO
+        return False
 
 
 def _with_connection(caller: Caller, connection: Connection | None) -> Caller:
@@ -141,7 +155,7 @@ async def _write_all(stream: Stream, write: Write) -> None:
         await write(command)
 
 
-def settings_for(asked: pb.Settings, own: BrokerSettings) -> pb.Settings:
+def settings_for(asked: pb.Settings, own: BrokerSettings, *, is_fifo: bool) -> pb.Settings:
     """Return the settings that a client must use. It takes a missing value for 0."""
     settings = pb.Settings(client_type=asked.client_type, metric=pb.Metric(on=False))
     policy = settings.backoff_policy
@@ -153,20 +167,21 @@ def settings_for(asked: pb.Settings, own: BrokerSettings) -> pb.Settings:
             pb.ExponentialBackoff(initial=time_of(100), max=time_of(1_000), multiplier=2)
         )
     elif asked.client_type in (pb.PUSH_CONSUMER, pb.SIMPLE_CONSUMER):
-        # The broker keeps each message group in order, so the client need not.
         settings.subscription.CopyFrom(
             pb.Subscription(
                 group=asked.subscription.group,
-                fifo=False,
+                fifo=is_fifo,
                 receive_batch_size=RECEIVE_BATCH,
                 long_polling_timeout=time_of(LONG_POLL_MS),
             )
         )
         policy.max_attempts, delay_s = own.rocketmq.max_attempts, own.rocketmq.retry_delay_s
-        while delay_s < MAX_RETRY_DELAY_S:
+        # A FIFO consumer retries within one lease, which would end before a backoff of hours.
+        max_delay_s = delay_s if is_fifo else MAX_RETRY_DELAY_S
+        while delay_s < max_delay_s:
             policy.customized_backoff.next.add(seconds=delay_s)
             delay_s *= 2
-        policy.customized_backoff.next.add(seconds=MAX_RETRY_DELAY_S)
+        policy.customized_backoff.next.add(seconds=max_delay_s)
     else:
         raise Refusal(
             Code.UNRECOGNIZED_CLIENT_TYPE,

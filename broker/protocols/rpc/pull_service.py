@@ -65,7 +65,7 @@ class PullService:
             return pb.ReceiveReply(error=error_of(error)).SerializeToString()
 
     async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
-        opening = open_consumer_of(request.consumer)
+        opening = open_consumer_of(request.consumer, is_pull=True)
         pull = PullRequest(
             1 if request.wait_only else request.max_messages,
             request.max_bytes,
@@ -79,7 +79,7 @@ class PullService:
             result = await self._broker.receive(principal, opening, pull)
             self._connections.pulled(context)
         if context.cancelled() or request.wait_only:
-            result.undelivered()
+            result.undelivered(will_pull=request.wait_only)
         elif result.deliveries:
             principal.traffic(opening.topic).count_out(
                 sum(map(_messages_in, result.deliveries)),

@@ -126,7 +126,7 @@ def positions_of(positions: Sequence[pb.Position]) -> list[MessagePosition]:
     return [position_of(position) for position in positions]
 
 
-def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
+def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> OpenConsumer:
     """Convert a wire OpenConsumer.
 
     Raises InvalidFrame for an unknown enum value, or FilterSyntaxError for an invalid filter.
@@ -165,6 +165,7 @@ def open_consumer_of(request: pb.OpenConsumer) -> OpenConsumer:
         layout_epoch=request.layout_epoch,
         entry_formats=request.entry_formats,
         read_compacted=request.read_compacted,
+        is_group_member=is_pull and request.is_group_member and hold is HoldFailedKeys.FIFO,
         schema=schema_of(request.schema) if request.HasField("schema") else None,
     )
 

@@ -157,7 +157,9 @@ class Consumers:
             dead_letter_policy=policy,
             filter=wanted.filter,
             tags=wanted.tags or "*",
-            fifo=wanted.fifo,
+            subscribed_ms=wanted.subscribed_ms,
+            fifo=wanted.is_group_member,
+            is_group_member=wanted.is_group_member,
         )
         partitions = partial(connections.count_partitions, topic)
         puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)

@@ -126,8 +126,10 @@ class ReceiveOptions:
     tags: str = ""
     max_deliveries: int = 0
     dead_letter_topic: str = ""
-    fifo: bool = False
-    """Whether at most one message per key is leased at a time."""
+    is_group_member: bool = False
+    """Whether the subscription is a consumer group of RocketMQ, which is FIFO by default."""
+    subscribed_ms: int = 0
+    """In a topic that was created since this time, a new subscription skips no message."""
 
     def __post_init__(self) -> None:
         check_range("the max number of messages", self.max_messages, 0, MAX_MESSAGES)

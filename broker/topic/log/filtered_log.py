@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from broker.selector import MessageFilter
+from broker.selector import AnyFilter, MessageFilter
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.priority_reader import PriorityReader
@@ -53,7 +53,7 @@ class FilteredLog:
         self.source: LogReader | PriorityReader = reader
         self._host = host
         self._wake = wake
-        self.filter: MessageFilter | None = None
+        self.filter: MessageFilter | AnyFilter | None = None
         self._steps = TURN_STEPS
         self._entry: StoredEntry | None = None
         self._view: EntryView | None = None
@@ -105,7 +105,10 @@ class FilteredLog:
     def next(self) -> StoredEntry | None:
         """Return the next entry that has a matching message, or None if none is available yet."""
         if self.filter is None:
-            return self._read()
+            if (entry := self._entry) is None:
+                return self._read()
+            self._forget()  # the filter was removed while it was applied to this entry
+            return entry
         while True:
             if self._entry is None and not self._open():
                 return None
@@ -139,7 +142,7 @@ class FilteredLog:
         self._view = self._entry.view()
         return True
 
-    def _decide(self, wanted: MessageFilter) -> bool:
+    def _decide(self, wanted: MessageFilter | AnyFilter) -> bool:
         """Apply the filter to the current entry.
 
         Return False if filtering must yield to the event loop before the entry is finished.
@@ -167,7 +170,7 @@ class FilteredLog:
         return stop == entry.count
 
 
-def _texts_cost(view: EntryView, wanted: MessageFilter) -> int:
+def _texts_cost(view: EntryView, wanted: MessageFilter | AnyFilter) -> int:
     """Return the cost of reading and matching the entry's strings, in filter steps."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes

@@ -5,5 +5,6 @@ subscription treats a pull consumer like any other consumer.
 
 - `pull_sessions`: manages a topic's pull consumers, and expires their leases.
 - `pull_session`: one pull consumer and its leases.
+- `own_filter`: applies a group member's filter while other members have other filters.
 - `pull_trim`: trims a response to the requested size.
 """

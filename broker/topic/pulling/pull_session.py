@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from broker.api.requests import Delivery, MessagePosition, PullRequest
 from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.pulling.own_filter import PAUSE_PER_MESSAGE_S, OwnFilter
 from broker.topic.pulling.pull_trim import (
     delivered_mask,
     delivered_position,
@@ -69,6 +70,8 @@ class PullSession:
         self._leases: dict[Key, list[Lease]] = {}
         self._epoch = 0
         self._ended: MagnetarError | None = None
+        self.own_filter: OwnFilter | None = None
+        """It is set for a member of a consumer group."""
         self.calls = 0
         """Number of calls in progress."""
         self.last_used_s = clock.monotonic_s()
@@ -104,6 +107,8 @@ class PullSession:
     def ended(self, error: MagnetarError) -> None:
         """End the session, because the topic closed or the subscription was deleted."""
         self._ended = error
+        if self.own_filter is not None:
+            self.own_filter.take_reserved()
         self._leases.clear()
         self._wake_caller(error)
 
@@ -142,6 +147,8 @@ class PullSession:
         if self._ended is not None:
             return
         consumer = self._attached()
+        if self.own_filter is not None:
+            self.own_filter.release()
         for key, leases in self._leases.items():
             consumer.give_back([position_of(key, lease.mask) for lease in leases])
         self.ended(AlreadyClosed("the pull session is closed; pull again to start a new one"))
@@ -173,12 +180,12 @@ class PullSession:
             self.calls -= 1
             self.last_used_s = self._clock.monotonic_s()
 
-    async def _receive(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
+    async def _collect(self, count: int, max_bytes: int, deadline_s: float) -> list[Delivery]:
         consumer = self._attached()
-        self._max_bytes = request.max_bytes
+        self._max_bytes = max_bytes
         self._arrived = asyncio.get_running_loop().create_future()
         try:
-            consumer.add_permits(request.max_messages)
+            consumer.add_permits(count)
             left_s = deadline_s - self._clock.monotonic_s()
             min_wait_s = READING_S if consumer.expects_messages else 0.0
             try:
@@ -193,7 +200,25 @@ class PullSession:
             self._arrived = None
             self._max_bytes = 0
             consumer.permits = 0
-        kept, rest = trim_to_bytes(self._take(), request.max_bytes)
+        return self._take()
+
+    async def _collect_own(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
+        if (own := self.own_filter) is None:
+            return await self._collect(request.max_messages, request.max_bytes, deadline_s)
+        while True:
+            count = own.permits_for(request.max_messages)
+            found = own.take_reserved() or await self._collect(count, request.max_bytes, deadline_s)
+            kept, left = own.take_own(found)
+            if kept or not found:
+                return kept
+            await self._clock.sleep(left * PAUSE_PER_MESSAGE_S)
+            if self._clock.monotonic_s() >= deadline_s:
+                return []
+
+    async def _receive(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
+        consumer = self._attached()
+        found = await self._collect_own(request, deadline_s)
+        kept, rest = trim_to_bytes(found, request.max_bytes)
         kept, deferred = isolate_last_attempt(kept, consumer.max_deliveries)
         consumer.give_back([*rest, *deferred])
         for delivery in kept:
@@ -210,15 +235,16 @@ class PullSession:
         taken, self._collected, self._collected_bytes = self._collected, [], 0
         return taken
 
-    def undelivered(self, deliveries: Sequence[Delivery]) -> None:
+    def undelivered(self, deliveries: Sequence[Delivery], *, will_pull: bool = False) -> None:
         """Redeliver the messages of a response that did not reach the client.
 
-        They do not count as failed.
+        They do not count as failed. `will_pull` means that the client only waited for them.
         """
         if self._ended is None:
             positions = [delivered_position(one) for one in deliveries]
             self.settled(positions)
-            self._attached().give_back(positions)
+            if not (will_pull and self.own_filter and self.own_filter.reserve(deliveries)):
+                self._attached().give_back(positions)
 
     # --- leases
 

@@ -28,6 +28,7 @@ from broker.settings import PullLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
+from broker.topic.pulling.own_filter import OwnFilter
 from broker.topic.pulling.pull_session import Key, PullSession
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.concurrency.shielded import shield
@@ -51,10 +52,10 @@ class PullResult:
     deliveries: list[Delivery]
     end_of_topic: bool
 
-    def undelivered(self) -> None:
+    def undelivered(self, *, will_pull: bool = False) -> None:
         """Redeliver the messages, because the response did not reach the client."""
         if self.session is not None:
-            self.session.undelivered(self.deliveries)
+            self.session.undelivered(self.deliveries, will_pull=will_pull)
 
 
 class PullHost(Protocol):
@@ -85,6 +86,12 @@ class PullHost(Protocol):
 
 
 Name = tuple[str, str]  # subscription, consumer
+
+
+def _has_other_order(before: OpenConsumer, now: OpenConsumer) -> bool:
+    """Return whether a member must join again, which ends its session if the order can change."""
+    is_member = before.is_group_member and now.is_group_member
+    return is_member and before.hold_failed_keys is not now.hold_failed_keys
 
 
 class PullSessions:
@@ -253,8 +260,12 @@ class PullSessions:
     async def _session(self, opening: OpenConsumer) -> PullSession:
         name = (opening.subscription, opening.consumer_name)
         found = self._sessions.get(name)
-        if found is not None and not found[1].closed:
-            if (found[0].kind, found[0].filter) != (opening.kind, opening.filter):
+        if found is not None and not found[1].closed and not _has_other_order(found[0], opening):
+            own = found[1].own_filter if opening.is_group_member else None
+            if own is not None and found[0].filter != opening.filter:
+                own.change(opening.filter)
+                self._sessions[name] = (opening, found[1])
+            elif (found[0].kind, found[0].filter) != (opening.kind, opening.filter):
                 raise ConsumerBusy(
                     f"consumer name in use: {opening.consumer_name!r} already pulls from"
                     f" subscription {opening.subscription!r} with another type or filter; wait"
@@ -274,11 +285,13 @@ class PullSessions:
 
     async def _open(self, opening: OpenConsumer) -> PullSession:
         session = PullSession(self._clock, self._leased)
-        session.attached(
-            await self._host.open_consumer(
-                opening, session.deliver, session.ended, session.backlog_bytes
-            )
+        consumer = await self._host.open_consumer(
+            opening, session.deliver, session.ended, session.backlog_bytes
         )
+        session.attached(consumer)
+        subscription = self._host.subscription_named(opening.subscription)
+        if opening.is_group_member and subscription is not None:
+            session.own_filter = OwnFilter(subscription, consumer)
         self._sessions[opening.subscription, opening.consumer_name] = (opening, session)
         if self._sweeper is None or self._sweeper.done():
             self._sweeper = asyncio.get_running_loop().create_task(

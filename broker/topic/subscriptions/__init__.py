@@ -9,6 +9,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `epoch_order`: keeps keys in order across a resize.
 - `start`: chooses the start position of a new subscription.
 - `agreement`: checks a joining consumer's settings against the subscription's settings.
+- `group_members`: the consumers of a group that may have different filters.
 - `subscription_filter`: the stored message filter.
 - `subscription_options`: the stored options for failed messages.
 - `absences`: reserves a disconnected consumer's messages while it may still reconnect.

@@ -3,7 +3,8 @@
 A new consumer's settings replace the stored settings if no other consumer is connected or expected
 to reconnect. Otherwise the consumer's filter must match the stored filter, and any options that it
 sets must match the stored options. A reconnecting consumer never changes the settings, and a FIFO
-consumer never changes an existing dead-letter policy.
+consumer never changes an existing dead-letter policy. `group_members` has the exception to these
+rules.
 """
 
 from __future__ import annotations
@@ -94,8 +95,8 @@ def agreed_settings(
     """
     if _same_filter(current, wanted):
         wanted = replace(wanted, tags=current.tags, expression=current.expression)
-    if wanted.hold_failed_keys == HoldFailedKeys.FIFO and current.max_deliveries:
-        wanted = _with_omitted(replace(wanted, max_deliveries=0, dead_letter_topic=""), current)
+    if wanted.hold_failed_keys == HoldFailedKeys.FIFO:
+        wanted = with_existing_policy(wanted, current)
     if not subscription.in_use and joining is Joining.NEW:
         return wanted
     if joining is Joining.MOVED:
@@ -123,6 +124,15 @@ def agreed_settings(
         f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
         " same settings as its other consumers"
     )
+
+
+def with_existing_policy(
+    wanted: SubscriptionSettings, current: SubscriptionSettings
+) -> SubscriptionSettings:
+    """Return the wanted settings, with the current dead-letter policy if there is one."""
+    if not current.max_deliveries:
+        return wanted
+    return _with_omitted(replace(wanted, max_deliveries=0, dead_letter_topic=""), current)
 
 
 def _same_filter(one: SubscriptionSettings, other: SubscriptionSettings) -> bool:

@@ -66,12 +66,18 @@ from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.acknowledging import Acknowledging
-from broker.topic.subscriptions.agreement import agreed_settings, check_read_compacted, settings_of
+from broker.topic.subscriptions.agreement import (
+    agreed_settings,
+    check_read_compacted,
+    settings_of,
+    with_existing_policy,
+)
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
 from broker.topic.subscriptions.bounds import BoundMonitor
 from broker.topic.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
+from broker.topic.subscriptions.group_members import GroupMembers
 from broker.topic.subscriptions.start import kept_from
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from broker.topic.subscriptions.subscription_options import SubscriptionOptions, holds
@@ -221,6 +227,7 @@ class Subscription:
         self.aborts = Aborts(self, log.epoch if log.managed.persistent else 0)
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
+        self.group_members = GroupMembers(self, log)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """A function that deletes the subscription from the metadata store.
 
@@ -475,7 +482,11 @@ class Subscription:
             self.absences.refuse_if_reserved(request)
             self._refuse_if_busy(request.kind)
             wanted = settings_of(request, self.topic_name)
-            settings = agreed_settings(self.settings, self, request.kind, wanted, request.joining)
+            if request.is_group_member:
+                wanted = with_existing_policy(wanted, self.settings)
+            settings = self.group_members.settings_with(request, wanted) or agreed_settings(
+                self.settings, self, request.kind, wanted, request.joining
+            )
             check_read_compacted(request, settings)
             if self.overrides and (request.kind, settings) != _OF_A_QUEUE:
                 raise ConsumerBusy(
@@ -532,6 +543,8 @@ class Subscription:
             if request.joining is Joining.RECONNECTING:
                 self.expected.settle()
             self.expected.store_soon()
+            if request.is_group_member:
+                self.group_members.add(session, request.filter)
             return session
 
     async def _choose_log(self, request: OpenConsumer) -> None:
@@ -558,7 +571,8 @@ class Subscription:
                 try:
                     agreed_settings(settings, self, self.kind, self.settings, Joining.AGREED)
                 except ConsumerBusy as error:
-                    self.disconnect(consumer, error)
+                    is_member = consumer in self.group_members.filters  # it can join again
+                    self.disconnect(consumer, ConnectionFailed(str(error)) if is_member else error)
             await self._store_settings(settings)
 
     def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]:
@@ -623,6 +637,8 @@ class Subscription:
             self.detach(session, lost=True)
             return
         self.absences.begin(session)
+        if self.group_members.remove(session):
+            self._started = False
         self.expected.expect()
         if not self.consumers:
             self._host.subscription_idle(self)
@@ -645,6 +661,8 @@ class Subscription:
             self._started = False
         # The messages may never have arrived, so one broken connection must not dead-letter them.
         self.dispatcher.leave(session, lost=lost and self.max_deliveries > 0)
+        if self.group_members.remove(session):
+            self._started = False
         self.expected.store_soon()
         self._acknowledging.schedule_flush()
         if not self.consumers:

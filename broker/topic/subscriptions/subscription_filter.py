@@ -1,8 +1,8 @@
 """A subscription's filter, which is stored with its cursor.
 
 A message that the filter rejects is acknowledged, so no consumer of the subscription can get it.
-All consumers must therefore use the same filter (see `agreement`). Rejected messages stay
-acknowledged if the filter changes later.
+All consumers must therefore use the same filter (see `agreement`), except for those of
+`group_members`. Rejected messages stay acknowledged if the filter changes later.
 """
 
 from __future__ import annotations

@@ -72,6 +72,8 @@ class ConsumerOptions:
     """
     fifo: bool = False
     """Whether a shared subscription has at most one message per key in flight."""
+    is_group_member: bool = False
+    """Whether the subscription is a consumer group of RocketMQ."""
     paused: bool = False
     """Whether the consumer starts paused."""
     schema: Schema | None = None
@@ -153,6 +155,7 @@ class ConsumerOptions:
             whole_topic=self.whole_topic,
             reconnecting=self.reconnecting,
             subscribed_ms=self.subscribed_ms,
+            is_group_member=self.is_group_member,
         )
         if (policy := self.dead_letter_policy) is not None:
             opening.max_deliveries = policy.max_deliveries

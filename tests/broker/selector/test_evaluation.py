@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from broker.selector import parse_filter
 from broker.selector.evaluation import condition_of
 from broker.selector.like import MAX_WILDCARD_TEXT, LikePattern
 from broker.selector.parser import parse_expression
@@ -193,6 +194,51 @@ def test_properties_called_as_rocketmq_calls_tags_and_keys_go_first() -> None:
     fields = GivenFields({"TAGS": "mine"}, tag="A", key="k")
 
     assert condition_of(parse_expression("TAGS = 'mine' AND KEYS = 'k'"))(fields) is True
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("name CONTAINS '''Ne'", True),
+        ("name contains 'ne'", False),
+        ("name NOT CONTAINS 'ne'", True),
+        ("note CONTAINS '0%' AND note NOT CONTAINS '1%'", True),
+        ("region STARTSWITH 'e' AND region NOT STARTSWITH 'u'", True),
+        ("region ENDSWITH 'u' AND region NOT ENDSWITH 'e'", True),
+        ("region STARTSWITH 'u' OR region ENDSWITH 'e' OR region NOT ENDSWITH 'u'", False),
+        ("TAGS STARTSWITH 'A'", True),
+        ("missing CONTAINS 'x' OR missing NOT CONTAINS 'x'", False),
+        ("NOT (missing ENDSWITH 'x')", True),
+        ("region CONTAINS '' OR region NOT STARTSWITH ''", False),
+        ("price = 100L AND price IN (100l)", True),
+        ("price /* in -- cents */ = 100 -- it's exact\n AND note <> '/* -- */'", True),
+        ("price > 1 = TRUE AND price > 100 <> TRUE", True),
+        ("missing > 1 IS NULL AND (price > 1) IS NOT NULL", True),
+        ("like IS NULL AND Escape IS NULL", True),
+    ],
+)
+def test_the_rest_of_rocketmqs_grammar(text: str, expected: bool) -> None:
+    wanted = parse_filter("", text)
+
+    assert wanted.is_extended
+    assert wanted.condition(FIELDS) is expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "contains = 'x' AND NOT startswith AND endsWith IS NULL",
+        "contains NOT IN ('y')",
+        "n = 1 --1\n",
+        "n = 1 -- one\n",
+    ],
+)
+def test_a_filter_of_release_0_3_keeps_its_meaning(text: str) -> None:
+    fields = GivenFields({"contains": "x", "startswith": "false", "n": "2", "one": "1"})
+    wanted = parse_filter("", text)
+
+    assert not wanted.is_extended
+    assert wanted.condition(fields) is True
 
 
 LOGIC = {"t": "TRUE", "f": "FALSE", "n": "missing"}

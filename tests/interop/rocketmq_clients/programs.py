@@ -20,6 +20,7 @@ from tests.interop.network import is_isolated
 
 HERE: Final = Path(__file__).parent
 PYTHON_PACKAGES: Final = ROOT / "build" / "interop" / "rocketmq" / "python"
+JAVA: Final = ("java", "-XX:TieredStopAtLevel=1")
 WAIT_S: Final = 60
 
 
@@ -43,7 +44,7 @@ class Program:
         assert is_isolated(), "the Python client probes a public address when it starts"
         command = {
             "python": [sys.executable, "-u", str(HERE / "python_client.py")],
-            "java": ["java", f"-Duser.home={home}", "-cp", client_jars(), HERE / "JavaClient.java"],
+            "java": [*JAVA, f"-Duser.home={home}", "-cp", client_jars(), HERE / "JavaClient.java"],
         }[language]
         environment = os.environ | {"HOME": str(home), "PYTHONPATH": str(PYTHON_PACKAGES)}
         if trust:

@@ -20,6 +20,10 @@ from tests.interop.rocketmq_clients.programs import WAIT_S, Program
 __all__ = ["made"]
 
 SETTINGS = ("max_attempts=3", "retry_delay_s=1", "check_after_s=1", "check_interval_s=0.2")
+GROUP_POLICIES = {
+    "rocketmq_group_order": "free-*:none,strict-*:fifo",
+    "rocketmq_group_start": "late:latest",
+}
 
 pytestmark = pytest.mark.parametrize("language", ["python", "java"])
 _topics = count()
@@ -30,6 +34,8 @@ def cluster(tmp_path_factory):
     options = [f"--set=rocketmq.{one}" for one in SETTINGS]
     folder = tmp_path_factory.mktemp("cluster")
     with ProcessCluster(folder, rocketmq=True, broker_options=options) as one:
+        with Client(one.service_url) as sdk:
+            sdk.admin.policies.set(GROUP_POLICIES, namespace="public/default")
         yield one
 
 
@@ -177,6 +183,54 @@ def test_a_message_that_keeps_failing_is_dead_lettered(scene):
 
     assert [client.event() for _ in range(3)] == [["poison", str(n)] for n in (1, 2, 3)]
     assert received(client, f"{scene.topic}-g-dead", {"poison"}, "dead") == {"poison"}
+
+
+def test_the_dead_letters_of_a_fifo_group_that_retries_in_its_client(scene):
+    client, group = scene.client(), f"strict-{scene.topic}"
+    for body in ("poison", "next"):
+        client.do("fifo", body, "k")
+    client.do("push", group)
+
+    assert [client.event()[0] for _ in range(4)] == ["poison"] * 3 + ["next"]
+    assert received(client, f"%DLQ%{group}", {"poison"}, "repair") == {"poison"}
+    with Client(scene.cluster.service_url) as sdk:
+        [letter] = sdk.admin.subscriptions.peek(f"{scene.topic}-{group}-dead", "redrive")
+    assert letter.properties["dead_letter.reason"] == "the consumer gave up"
+    assert client.attempt("receive", "retries", f"%RETRY%{group}").startswith("error")
+
+
+def test_a_group_without_order_and_one_that_starts_at_the_end(scene):
+    client = scene.client()
+    for body in ("a!", "b", "c"):
+        client.do("fifo", body, "k")
+    client.do("push", f"free-{scene.topic}")
+
+    events = [client.event() for _ in range(4)]
+    assert (sorted(events[:3]), events[3]) == ([["a!", "1"], ["b", "1"], ["c", "1"]], ["a!", "2"])
+    assert not client.do("receive", "late", scene.topic)
+    client.do("normal", "new")
+    assert received(client, scene.topic, {"new"}, "late") == {"new"}
+
+
+def test_consumers_with_an_old_and_a_new_filter_run_side_by_side(scene):
+    filters = {
+        scene.client(): "o || b",
+        scene.client(scene.owner): "TAGS NOT STARTSWITH 'o' AND length ENDSWITH '2' /* new */",
+    }
+    for client in filters:
+        client.do("start")
+    for client, text in [*filters.items()] * 2:
+        client.do("receive", "g", scene.topic, text)
+    for body in ("o1", "n1", "x11", "b1", "n2", "o2"):
+        client.do("normal", body)
+
+    got, deadline_s = {client: set() for client in filters}, time.monotonic() + WAIT_S
+    while sum(map(len, got.values())) < 5:
+        assert time.monotonic() < deadline_s, got
+        for client, text in filters.items():
+            got[client].update(client.do("receive", "g", scene.topic, text))
+
+    assert [one - {"b1"} for one in got.values()] == [{"o1", "o2"}, {"n1", "n2"}]
 
 
 async def test_a_token_and_a_namespace_over_tls(made, language, tmp_path):

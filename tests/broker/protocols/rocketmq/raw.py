@@ -167,11 +167,15 @@ class Raw:
     # --- telemetry
 
     @asynccontextmanager
-    async def telemetry(self, *topics: str, client_type=pb.PRODUCER) -> AsyncIterator[Telemetry]:
+    async def telemetry(
+        self, *topics: str, client_type=pb.PRODUCER, group: str = ""
+    ) -> AsyncIterator[Telemetry]:
         call = self.channel.stream_stream(f"/{SERVICE}/Telemetry")(metadata=self.metadata)
         try:
             publishing = pb.Publishing(topics=map(self.resource, topics))
             settings = pb.Settings(client_type=client_type, publishing=publishing)
+            if group:
+                settings.subscription.group.CopyFrom(self.resource(group))
             await call.write(pb.TelemetryCommand(settings=settings).SerializeToString())
             stream = Telemetry(call)
             stream.settings = (await stream.read()).settings

@@ -128,3 +128,28 @@ async def test_a_client_certificate_logs_in_over_tls(made, tmp_path):
             await other.send("t", b"b")
         with pytest.raises(grpc.aio.AioRpcError):
             await plain.route("t")
+
+
+async def test_dead_letters_need_the_permission_for_the_name_and_for_their_topic(nodes):
+    async with as_role(nodes[1], "boss") as raw, client(nodes[0], "boss") as boss:
+        await raw.send("t", b"a")
+        await raw.give_up((await raw.take("t"))[0])
+        await raw.take("t-g-dead", 1, "by-name")
+        await raw.send("%DLQ%g", b"sent")
+        for role, topic in (("named", "%DLQ%g"), ("direct", "t-g-dead")):
+            await boss.admin.permissions.grant(role, ["consume"], topic=f"shop/sales/{topic}")
+    async with (
+        as_role(nodes[0], "worker") as worker,
+        as_role(nodes[0], "named") as named,
+        as_role(nodes[0], "direct") as direct,
+    ):
+        letters = await worker.take("%DLQ%g", 2, "repair")
+        assert sorted(bodies(letters)) == [b"a", b"sent"]
+        assert bodies(await named.take("%DLQ%g", 1, "own")) == [b"sent"]
+        for call in (
+            named.receive("%DLQ%g", "own"),
+            named.ack(*letters, group="repair"),
+            direct.receive("%DLQ%g", "own"),
+        ):
+            with pytest.raises(Refused, match="FORBIDDEN"):
+                await call

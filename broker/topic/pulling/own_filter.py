@@ -1,0 +1,121 @@
+"""Applies a group member's own filter to its deliveries, while other members have other filters."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from broker.api.requests import Delivery, MessagePosition
+from broker.selector import AnyFilter, MessageFilter
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.log.cut_entry import bitmap
+from broker.topic.pulling.pull_trim import delivered_mask, delivered_position
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.entry import EntryView, indexes_of, parse_prefix, select
+from magnetar.errors import InvalidFrame
+
+MAX_MESSAGES: Final = 32
+"""The limit of one pull, because this filtering does not yield to the event loop."""
+RETURN_DELAY_MS: Final = 500
+"""How long a message waits before it is offered again. Later messages can pass meanwhile."""
+PAUSE_PER_MESSAGE_S: Final = 0.0005
+"""A pull that found only the messages of others pauses, so that a backlog of them costs little."""
+RESERVE_S: Final = 1.0
+
+
+class OwnFilter:
+    """The filter of one member of a subscription's `GroupMembers`."""
+
+    def __init__(self, subscription: Subscription, consumer: ConsumerSession) -> None:
+        self._subscription = subscription
+        self._members = subscription.group_members
+        self._consumer = consumer
+        self._reserved: list[Delivery] = []
+        self._timer: asyncio.TimerHandle | None = None
+
+    def change(self, wanted: MessageFilter | None) -> None:
+        """Replace the filter. Raises ConsumerBusy."""
+        self._members.change(self._consumer, wanted)
+
+    def permits_for(self, max_messages: int) -> int:
+        """Return how many messages a pull may take from dispatch."""
+        if not self._members.is_mixed:
+            return max_messages
+        self._members.apply()  # the grace period of expected consumers may have ended
+        return min(max_messages, MAX_MESSAGES)
+
+    def reserve(self, deliveries: Sequence[Delivery]) -> bool:
+        """Keep unused messages for the member's next pull. Return False if filters do not differ.
+
+        A puller of several partitions first waits without leasing. If the messages went back to
+        dispatch then, a waiting member with another filter would get them every time.
+        """
+        if not (deliveries and self._members.is_mixed):
+            return False
+        self.release()
+        self._reserved = [*deliveries]
+        self._timer = asyncio.get_running_loop().call_later(RESERVE_S, self.release)
+        return True
+
+    def take_reserved(self) -> list[Delivery]:
+        """Return the reserved messages, except those from before a seek."""
+        if self._timer is not None:
+            self._timer.cancel()
+        taken, self._reserved, self._timer = self._reserved, [], None
+        return [one for one in taken if one.epoch == self._subscription.epoch]
+
+    def release(self) -> None:
+        """Redeliver the reserved messages, without counting a failure."""
+        self._consumer.give_back([delivered_position(one) for one in self.take_reserved()])
+
+    def take_own(self, deliveries: list[Delivery]) -> tuple[list[Delivery], int]:
+        """Return the matching messages, and the number of those left to other members.
+
+        Messages that no member's filter matches are acknowledged.
+        """
+        own, consumer = self._members.filters.get(self._consumer), self._consumer
+        if own is None or not self._members.is_mixed:
+            return deliveries, 0
+        kept, left = [], 0
+        for delivery in deliveries:
+            key, mask = (delivery.ledger_id, delivery.entry_id), delivered_mask(delivery)
+            mine = _matching(delivery, own)
+            theirs = _matching(delivery, self._subscription.dispatcher.reader.filter) & ~mine
+            if mine:
+                kept.append(delivery if mine == mask else _part(delivery, mine))
+            if theirs:
+                position = MessagePosition(*key, batch_mask=theirs)
+                consumer.negative([position], RETURN_DELAY_MS, counted=False)
+                left += theirs.bit_count()
+            if unwanted := mask & ~mine & ~theirs:
+                position = MessagePosition(*key, batch_mask=unwanted)
+                consumer.acknowledge([position], None, lambda _error: None)
+        return kept, left
+
+
+def _places(delivery: Delivery) -> Sequence[tuple[int, int]]:
+    """Return the index of each delivered message in the sent entry, and in the stored one."""
+    indexes = indexes_of(delivered_mask(delivery))
+    return [*enumerate(indexes)] if delivery.picked else [(one, one) for one in indexes]
+
+
+def _matching(delivery: Delivery, wanted: MessageFilter | AnyFilter | None) -> int:
+    """Return a bitmap of the matching messages. An undecodable entry matches, as in dispatch."""
+    if wanted is None:
+        return delivered_mask(delivery)
+    try:
+        view = EntryView(parse_prefix(delivery.entry)[1], verify=False)
+        return sum(1 << index for place, index in _places(delivery) if wanted.wants(view, place))
+    except InvalidFrame:
+        return delivered_mask(delivery)
+
+
+def _part(delivery: Delivery, mask: int) -> Delivery:
+    _, batch = parse_prefix(delivery.entry)
+    view = EntryView(batch, verify=False)
+    if not delivery.picked:
+        return delivery._replace(skip=bitmap(((1 << view.count) - 1) & ~mask, view.count))
+    part = select(view, [place for place, index in _places(delivery) if mask >> index & 1])
+    prefix = bytes(delivery.entry[: len(delivery.entry) - len(batch)])
+    return delivery._replace(entry=prefix + part, picked=bitmap(mask, mask.bit_length()))

@@ -1,0 +1,100 @@
+"""Reads the policies that have a value per consumer group of RocketMQ.
+
+Such a policy is a list like `archive:latest,audit-*:earliest`. The first entry whose pattern
+matches the group applies. An entry without a pattern matches every group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from enum import StrEnum
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
+
+ORDER: Final = "rocketmq_group_order"
+START: Final = "rocketmq_group_start"
+MAX_CACHED: Final = 1_024
+
+
+class Order(StrEnum):
+    """The order in which a group consumes the messages that have a key."""
+
+    KEY = "key"
+    """The broker delivers one message per key at a time, and retries it."""
+    FIFO = "fifo"
+    """The same, but a push consumer is told to consume in sequence and to retry by itself."""
+    NONE = "none"
+
+
+class Start(NamedTuple):
+    """The position of a new group. A `time_ms` other than 0 overrides `is_latest`."""
+
+    is_latest: bool = False
+    time_ms: int = 0
+
+
+@lru_cache(MAX_CACHED)
+def order_of(policy: str, group: str) -> Order:
+    """Return a group's order by a valid value of `rocketmq_group_order`."""
+    return _order(_value_for(policy, group) or Order.KEY)
+
+
+@lru_cache(MAX_CACHED)
+def start_of(policy: str, group: str) -> Start:
+    """Return a group's start by a valid value of `rocketmq_group_start`."""
+    return _start(_value_for(policy, group) or "earliest")
+
+
+def check_group_policy(name: str, policy: str) -> None:
+    """Raise InvalidArgument if the policy has a value per group, and one of them is invalid."""
+    if (parse := _PARSERS.get(name)) is not None:
+        for _, value in _entries(policy):
+            parse(value)
+
+
+def _entries(policy: str) -> list[tuple[str, str]]:
+    found = []
+    for entry in filter(None, map(str.strip, policy.split(","))):
+        pattern, colon, value = entry.partition(":")
+        has_pattern = colon and _time_ms(entry) is None
+        found.append((pattern.strip(), value.strip()) if has_pattern else ("*", entry))
+    return found
+
+
+def _value_for(policy: str, group: str) -> str:
+    return next((value for pattern, value in _entries(policy) if fnmatchcase(group, pattern)), "")
+
+
+def _order(value: str) -> Order:
+    with suppress(ValueError):
+        return Order(value.lower())
+    raise InvalidArgument(
+        f"unknown order {quoted(value)}; write GROUP:key, GROUP:fifo or GROUP:none"
+    )
+
+
+def _start(value: str) -> Start:
+    if value.lower() in ("earliest", "latest"):
+        return Start(value.lower() == "latest")
+    if (time_ms := _time_ms(value)) is None:
+        raise InvalidArgument(
+            f"unknown start {quoted(value)}; write GROUP:earliest, GROUP:latest, or a time with its"
+            " zone, such as GROUP:2026-01-31T09:30Z"
+        )
+    return Start(False, max(time_ms, 0))
+
+
+def _time_ms(text: str) -> int | None:
+    with suppress(ValueError):
+        if (time := datetime.fromisoformat(text)).tzinfo is not None:
+            return round(time.timestamp() * 1000)
+    return None
+
+
+_PARSERS: Final[dict[str, Callable[[str], object]]] = {ORDER: _order, START: _start}

@@ -1,0 +1,66 @@
+"""The topics `%DLQ%GROUP` and `%RETRY%GROUP`."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.protocols.rocketmq import dead_letter_queues
+from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies
+
+
+@pytest.fixture(autouse=True)
+def no_cache(monkeypatch):
+    monkeypatch.setattr(dead_letter_queues, "REFRESH_S", 0)
+
+
+async def fail(raw, topic: str, group: str, body: bytes) -> None:
+    await raw.send(topic, body)
+    await raw.give_up((await raw.take(topic, 1, group))[0], group)
+
+
+async def test_it_has_the_dead_letters_of_all_topics_of_its_group_only(raw, at_owner, sdk):
+    long = "l" * 250
+    await sdk.admin.policies.set(
+        {"rocketmq_group_start": "repair:latest"}, namespace="public/default"
+    )
+    await fail(raw, "t", "eu-g", b"foreign")
+    await raw.take("t-eu-g-dead", 1, "by-name")
+    for topic in ("u", "t-us", long):
+        await fail(raw, topic, "g", topic.encode())
+
+    letters = await raw.take("%DLQ%g", 3, "repair")
+
+    assert sorted(bodies(letters)) == [long.encode(), b"t-us", b"u"]
+    for one in letters:
+        source = one.system_properties.dead_letter_queue.topic
+        assert (one.topic.name, source) == ("%DLQ%g", one.body.decode())
+    assert not await raw.receive("%DLQ%g", "repair")
+    assert bodies(await raw.take("%DLQ%eu-g", 1, "repair")) == [b"foreign"]
+    assert bodies(await raw.take("u-g-dead", 1, "by-name")) == [b"u"]
+    await at_owner.change(letters[0], HOUR_MS, "repair")
+    await at_owner.ack(*letters, group="repair")
+    for topic in ("u-g-dead", "t-us-g-dead"):
+        assert not (await sdk.admin.subscriptions.stats(topic, "repair")).backlog_messages
+
+
+@pytest.mark.extended
+async def test_a_dead_letter_that_fails_again_belongs_to_the_second_group(raw):
+    await fail(raw, "t", "g", b"a")
+    [first] = await raw.take("%DLQ%g", 1, "repair", auto_renew=True, attempt_id="1")
+    [again] = await raw.take("%DLQ%g", 1, "repair", auto_renew=True, attempt_id="1")
+
+    await raw.give_up(again, "repair")
+
+    assert bodies([first, *await raw.take("%DLQ%repair")]) == [b"a", b"a"]
+
+
+async def test_a_consumer_is_told_that_there_is_nothing_to_wait_for(raw, sdk):
+    with pytest.raises(Refused, match=r"TOPIC_NOT_FOUND.*first dead letter"):
+        await raw.receive("%DLQ%typo")
+    for call in (raw.route("%RETRY%g"), raw.receive("%RETRY%g"), raw.send("%RETRY%g", b"a")):
+        with pytest.raises(Refused, match=r"ILLEGAL_TOPIC.*no retry topic"):
+            await call
+
+    assert len((await sdk.admin.topics.list("public/default")).topics) == 1
+    await sdk.admin.policies.set({"auto_create_topics": False}, namespace="public/default")
+    assert await raw.route("%DLQ%g")
