@@ -94,6 +94,7 @@ class Codec:
         "_added_filters",
         "_broker_aliases",
         "_client_aliases",
+        "_has_expiry",
         "_is_bridge",
         "_limits",
         "max_packet_bytes",
@@ -103,7 +104,7 @@ class Codec:
 
     def __init__(self, limits: MqttLimits) -> None:
         self._limits = limits
-        self._is_bridge = False
+        self._is_bridge = self._has_expiry = False
         self._added_filters: dict[int, set[int]] = {}
         """By packet id, what `add_shared_filters` has returned for a request without a response."""
         self._client_aliases: ClientAliases | None = None
@@ -141,7 +142,7 @@ class Codec:
                 "enhanced authentication is not supported; use a password or a certificate",
             )
         event = Event(kind=Event.CONNECT, expiry_s=properties.get(Property.SESSION_EXPIRY, 0))
-        connect = event.connect
+        connect, self._has_expiry = event.connect, event.expiry_s > 0
         connect.client_id, connect.clean_start = data.text(), bool(flags & 2)
         connect.receive_maximum = properties.get(Property.RECEIVE_MAXIMUM, 0xFFFF)
         if self.version != V5 and not connect.clean_start:
@@ -179,6 +180,11 @@ class Codec:
             properties = self._decode_reason(event, data, *_OF_DISCONNECT)
             if Property.SESSION_EXPIRY in properties:
                 event.expiry_s = properties[Property.SESSION_EXPIRY]
+            if event.expiry_s and not self._has_expiry:
+                raise Refusal(
+                    Reason.PROTOCOL_ERROR,
+                    "DISCONNECT cannot keep a session without an expiry; set one in CONNECT",
+                )
         elif kind != Event.PINGREQ:
             raise Refusal(Reason.PROTOCOL_ERROR, f"unexpected packet of type {kind}")
         _check_end(data)

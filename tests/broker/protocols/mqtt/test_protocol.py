@@ -211,6 +211,16 @@ async def test_a_clean_start_and_an_expiry_of_zero_end_a_session(client, t):
     assert not (await client(t, **PERSISTENT)).session_present
 
 
+async def test_disconnect_cannot_set_an_expiry_for_a_session_without_one(client, t):
+    watcher, device = await client(), await client(will=Will(t, b"gone"))
+    await watcher.subscribe(t)
+
+    device.writer.write(packet(0xE0, b"\0\5\x11" + (60).to_bytes(4)))
+
+    assert await device.closed() == 0x82
+    assert await watcher.payloads() == [b"gone"]
+
+
 async def test_a_released_message_is_not_sent_again(client, t):
     first = await client(t, **PERSISTENT)
     await first.subscribe(t, qos=2)
