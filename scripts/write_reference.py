@@ -269,17 +269,18 @@ def port_exceptions() -> str:
     return "\n".join(lines) + "\n"
 
 
-def differences(system: str, reference: str) -> str:
+def differences(system: str, reference: str, protocol: str = "") -> str:
     """Return the page on the differences that the differential test accepts."""
     from tests.differential.differences import accepted_in
 
+    page = (protocol or system).lower()
     lines = [
         f"# Differences from {system}",
         "",
         GENERATED,
         "",
         "A [differential test](../internals/testing.md#differential-tests) compares what"
-        f" [{system}'s clients](../cookbook/{system.lower()}_clients.md) see here and in"
+        f" [{system}'s clients](../cookbook/{page}_clients.md) see here and in"
         f" {reference}. It fails for any difference that is not in this list.",
         "",
         "| difference | details | reason |",
@@ -293,6 +294,9 @@ def differences(system: str, reference: str) -> str:
 PAGES = {
     "reference/kafka_differences.md": lambda: differences("Kafka", "Apache Kafka 4.4"),
     "reference/rabbitmq_differences.md": lambda: differences("RabbitMQ", "RabbitMQ 4.2"),
+    "reference/mosquitto_differences.md": lambda: differences(
+        "Mosquitto", "Mosquitto 2.0.20", "MQTT"
+    ),
     "reference/commands.md": commands,
     "reference/admin_commands.md": admin_commands,
     "reference/port_exceptions.md": port_exceptions,

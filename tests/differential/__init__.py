@@ -9,4 +9,5 @@
 - `command`: runs seeds, records findings and tries mutants.
 - `kafka`: the test beside Apache Kafka.
 - `rabbitmq`: the test beside RabbitMQ.
+- `mosquitto`: the test beside Mosquitto.
 """

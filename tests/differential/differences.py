@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.differential.subject import Observation, Step
+from tests.differential.subject import NOTES, Observation, Step
 
 
 @dataclass(frozen=True)
@@ -21,6 +21,8 @@ class Difference:
     path: str
     reference: Observation
     magnetar: Observation
+    notes: Sequence[str] = ()
+    """The circumstances of the value: the lists under the key "notes" on the way to it."""
     earlier: Sequence[Step] = ()
 
     @property
@@ -31,9 +33,8 @@ class Difference:
         return f"{path} {self.reference} {self.magnetar}" if is_code else path
 
     def __str__(self) -> str:
-        return (
-            f"{self.path}: expected {_text(self.reference):.400}, got {_text(self.magnetar):.400}"
-        )
+        where = f"{self.path} ({', '.join(self.notes)})" if self.notes else self.path
+        return f"{where}: expected {_text(self.reference):.400}, got {_text(self.magnetar):.400}"
 
 
 @dataclass(frozen=True)
@@ -42,7 +43,8 @@ class Accepted:
 
     Each of `matches` has regular expressions for the whole `path` of a difference, and optionally
     for a part of the JSON of its `step` and of the `earlier` ones, and for the whole JSON of
-    `reference` and of `magnetar`. If the difference `changes_state`, the comparison ends with it.
+    `reference` and of `magnetar`. A `note` must be among those of the difference. If the difference
+    `changes_state`, the comparison ends with it.
     """
 
     title: str
@@ -57,6 +59,7 @@ class Accepted:
             and re.search(one.get("step", ""), _text(difference.step))
             and re.fullmatch(one.get("reference", ".*"), _text(difference.reference))
             and re.fullmatch(one.get("magnetar", ".*"), _text(difference.magnetar))
+            and ("note" not in one or one["note"] in difference.notes)
             and ("earlier" not in one or re.search(one["earlier"], _text(difference.earlier)))
             for one in self.matches
         )
@@ -90,16 +93,18 @@ def comparable(found: Sequence[Difference], accepted: Sequence[Accepted]) -> lis
 
 
 def _compare(
-    path: str, expected: Observation, found: Observation
-) -> Iterator[tuple[str, Observation, Observation]]:
+    path: str, expected: Observation, found: Observation, notes: Sequence[str] = ()
+) -> Iterator[tuple[str, Observation, Observation, Sequence[str]]]:
     if not (isinstance(expected, dict) and isinstance(found, dict)):
         if expected != found:
-            yield path, expected, found
+            yield path, expected, found, notes
     elif expected.get("error") != found.get("error"):  # the other fields follow from it
-        yield f"{path}/error", expected.get("error"), found.get("error")
+        yield f"{path}/error", expected.get("error"), found.get("error"), notes
     else:
+        notes = (*notes, *expected.get(NOTES, ()))
         for key in expected | found:
-            yield from _compare(f"{path}/{key}", expected.get(key), found.get(key))
+            if key != NOTES:
+                yield from _compare(f"{path}/{key}", expected.get(key), found.get(key), notes)
 
 
 def _text(value: Observation) -> str:

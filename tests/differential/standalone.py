@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -18,7 +18,9 @@ TOKEN = f"token:{KEY.sign({'sub': SUPERUSER})}"
 
 
 @contextmanager
-def running_magnetar(protocol: str, folder: Path, tree: Path) -> Iterator[Server]:
+def running_magnetar(
+    protocol: str, folder: Path, tree: Path, *, flags: Sequence[str] = ()
+) -> Iterator[Server]:
     folder.mkdir()
     port, http_port = free_port(), free_port()
     command = magnetar(
@@ -27,6 +29,7 @@ def running_magnetar(protocol: str, folder: Path, tree: Path) -> Iterator[Server
         f"--superuser={SUPERUSER}",
         "--set=groups.initial_rebalance_delay_s=0",
         "--set=maintenance_interval_s=1",
+        *flags,
     )
     # Without PYTHONSAFEPATH, the packages of the working directory would come first.
     variables = {

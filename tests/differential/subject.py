@@ -20,6 +20,8 @@ Step = dict[str, Any]
 """The name of an action under "do", and its arguments, as JSON. It can run in any state."""
 Observation = Any
 """What a client saw in a step, as JSON, without ids and times that differ in each run."""
+NOTES = "notes"
+"""A key in an observation that is not compared. It lists circumstances, for `accepted.toml`."""
 
 
 def mutant(name: str, defect: str, file: str, old: str, new: str, workload: str = "") -> Mutant:

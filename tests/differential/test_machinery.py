@@ -4,6 +4,8 @@ from tests.differential.command import SUBJECTS
 from tests.differential.differences import Accepted, differences, unlisted
 from tests.differential.kafka.steps import registry as kafka
 from tests.differential.kafka.subject import KAFKA
+from tests.differential.mosquitto.steps import registry as mosquitto
+from tests.differential.mosquitto.subject import MOSQUITTO
 from tests.differential.rabbitmq.steps import registry as rabbitmq
 from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
@@ -30,6 +32,13 @@ def test_an_accepted_difference_covers_only_its_path_and_its_values():
     ]
 
 
+def test_a_note_is_not_compared_and_applies_only_to_the_values_beside_it():
+    accepted = [Accepted("", "", "", [{"path": ".*/messages", "note": "overlap"}])]
+    expected = [{"a": {"notes": ["overlap"], "messages": 2}, "b": {"messages": 2}}]
+    found = differences([{"do": "read"}], expected, [{"a": {"messages": 1}, "b": {"messages": 1}}])
+    assert [one.path for one in unlisted(found, accepted)] == ["read/b/messages"]
+
+
 def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state():
     match = {"path": "read/error", "earlier": "quorum"}
     accepted = [Accepted("", "", "", [match], changes_state=True)]
@@ -44,7 +53,9 @@ def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state(
 
 
 @pytest.mark.parametrize(
-    ("subject", "actions"), [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS)], ids=SUBJECTS
+    ("subject", "actions"),
+    [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS), (MOSQUITTO, mosquitto.ACTIONS)],
+    ids=SUBJECTS,
 )
 def test_the_seeds_use_every_action(subject, actions):
     used = {step["do"] for seed in range(0, 2_400, 4) for step in subject.steps_of(seed)}

@@ -1,0 +1,39 @@
+"""Former faults that the differential test must find, each as replacements of source text."""
+
+from __future__ import annotations
+
+from tests.differential.subject import WAITING, mutant
+
+FEATURE, PACKETS = "broker/features/mqtt", "broker/protocols/mqtt/packets.py"
+
+MUTANTS = (
+    mutant(
+        "hub_loses_subscriptions",
+        "a session has at most 1,000 subscriptions",
+        "broker/settings.py",
+        '10_000, 1, 1_000_000, "Maximum number of subscriptions per session."',
+        '1_000, 1, 1_000_000, "Maximum number of subscriptions per session."',
+    ),
+    mutant(
+        "bridge_is_refused",
+        "the protocol level of a bridge is unknown",
+        PACKETS,
+        "version := level & ~BRIDGE_BIT",
+        "version := level",
+    ),
+    mutant(
+        "offline_session_gets_qos_0",
+        "a session with a long backlog gets the QoS 0 messages of its time offline",
+        f"{FEATURE}/skipped.py",
+        "return bisect_right(bounds, ordinal) % 2 == 1",
+        "return False",
+    ),
+    mutant(
+        "expired_message_is_sent",
+        "a waiting message does not expire",
+        f"{FEATURE}/delivery.py",
+        "0 < stored.expires_ms <= self._clock.wall_ms()",
+        "False",
+        WAITING,
+    ),
+)
