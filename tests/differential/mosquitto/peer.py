@@ -204,7 +204,10 @@ class Peer:
     def received(
         self, packet_id: int, topic: str, payload: str, flags: int, properties: dict[str, Any]
     ) -> None:
-        qos, shown = flags >> 1 & 3, payload if len(payload) < 30 else f"{len(payload)} bytes"
+        qos, shown = (
+            flags >> 1 & 3,
+            payload if len(payload) < 30 else f"{payload[:4]}*{len(payload)}",
+        )
         words = [topic, shown or "empty", f"qos={qos}", *["retain"] * (flags & 1)]
         known = self.held.get(packet_id)
         words += ["dup"] * (flags >> 3) + (["same id"] if known and known.payload == shown else [])

@@ -24,6 +24,9 @@ POLL_S = 0.01
 PATIENCE_S = 5.0
 """How long nothing must change before an observation counts that differs from its hint."""
 MAX_ROUNDS = 5_000
+SMALL_PACKET_BYTES = 200
+"""The Maximum Packet Size of the clients that set one."""
+BOTH_LIMITS = {"maximum_packet_size", "receive_maximum"}
 MARKER = "$marker"
 """A topic that no filter of the steps matches."""
 
@@ -38,6 +41,7 @@ class Session:
         self.notes: set[str] = set()
         """The circumstances that concern all clients, until the end of the run."""
         self.retained_topics: set[str] = set()
+        self.has_large_message = False
         self._topic = f"public/default/r{secrets.token_hex(4)}"
         self.login = f"{self._topic}/{server.user}", server.password
         self._marker = Peer()
@@ -145,17 +149,25 @@ class Session:
     def _look(self) -> dict[str, Any]:
         seen: dict[str, Any] = {NOTES: sorted(self.notes)} if self.notes else {}
         for name, peer in self.peers.items():
+            if self.has_large_message and {*peer.properties} >= BOTH_LIMITS:
+                peer.notes.add("large message and a Receive Maximum")
             if peer.is_full:
                 peer.notes |= peer.notes_if_full
             group, _, member = name.partition(".")
             own = seen.setdefault(group, {})
             for kind, values in (peer.events | {NOTES: peer.notes}).items():
                 if values:
-                    # MQTT orders only the messages of one topic to one client.
-                    key = _topic_of if kind == "messages" and not member else None
-                    own[kind] = sorted([*own.get(kind, ()), *values], key=key)
+                    in_order = _by_topic if kind == "messages" and not member else sorted
+                    own[kind] = in_order([*own.get(kind, ()), *values])
         return seen
 
 
-def _topic_of(message: str) -> str:
-    return message.partition(" ")[0]
+def _by_topic(messages: list[str]) -> list[str]:
+    """Keep only the order that MQTT defines: that of the different messages of one topic."""
+    positions: dict[tuple[str, ...], int] = {}
+
+    def key(message: str) -> tuple[str, int, str]:
+        topic, payload, _ = message.split(" ", 2)
+        return topic, positions.setdefault((topic, payload), len(positions)), message
+
+    return sorted(messages, key=key)

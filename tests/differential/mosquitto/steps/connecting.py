@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from magnetar.mqtt_filters import covers
 from tests.differential.mosquitto import packets
 from tests.differential.mosquitto.packets import BRIDGE, V5
 from tests.differential.mosquitto.peer import LONG_S, Peer, delay_of
-from tests.differential.mosquitto.session import SHORT_S, Session
+from tests.differential.mosquitto.session import SHORT_S, SMALL_PACKET_BYTES, Session
 from tests.differential.mosquitto.steps.registry import CLIENTS, Chance, action
 from tests.differential.subject import Observation
 
@@ -21,7 +22,7 @@ def _some_properties(chance: Chance) -> dict[str, Any]:
         | chance.some_of(0.7 * chance.has_windows, receive_maximum=chance.choice((1, 2, 5)))
         | chance.some_of(
             0.1,
-            maximum_packet_size=200,
+            maximum_packet_size=SMALL_PACKET_BYTES,
             topic_alias_maximum=2,
             request_problem_information=0,
             request_response_information=1,
@@ -69,6 +70,8 @@ def _note_will(session: Session, peer: Peer, ends_session: bool) -> None:
     """Note the circumstances of the will of a connection that ends, or has ended."""
     if will := peer.will:
         session.note_message(will["topic"], will["qos"], will.get("retain", False))
+        if any(covers(one, will["topic"]) for one in peer.filters):
+            peer.notes.add("own will")
         if ends_session and delay_of(will):
             session.notes.add("session ends before the will's delay")
 

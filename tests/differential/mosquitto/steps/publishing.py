@@ -8,7 +8,7 @@ from typing import Any
 from tests.differential.mosquitto import packets
 from tests.differential.mosquitto.packets import PUBACK, PUBCOMP, PUBREC, PUBREL
 from tests.differential.mosquitto.peer import Connection
-from tests.differential.mosquitto.session import Session
+from tests.differential.mosquitto.session import SMALL_PACKET_BYTES, Session
 from tests.differential.mosquitto.steps.registry import Chance, action
 from tests.differential.subject import Observation
 
@@ -38,6 +38,7 @@ async def publish(
     peer = session.peers[client]
     connection = peer.online
     session.note_message(topic, qos, options.get("retain", False))
+    session.has_large_message |= len(payloads[0]) > SMALL_PACKET_BYTES
 
     async def send(payload: str) -> list[int]:
         packet_id = peer.next_packet_id()
@@ -87,4 +88,5 @@ async def publish_with_aliases(session: Session, client: str, uses: list[Any], q
         session.note_message(topic, qos)
         for name, one in ((topic, payload), ("", f"{payload}+")):
             await publish(session, client, name, [one], qos, properties={"topic_alias": alias})
-    await publish(session, client, "", ["again"], qos, properties={"topic_alias": uses[0][0]})
+    alias, _, payload = uses[0]
+    await publish(session, client, "", [f"{payload}++"], qos, properties={"topic_alias": alias})

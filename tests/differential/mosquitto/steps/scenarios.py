@@ -10,7 +10,9 @@ from tests.differential.mosquitto import packets
 from tests.differential.mosquitto.packets import BRIDGE, PUBCOMP, PUBREC, PUBREL, V5
 from tests.differential.mosquitto.peer import LONG_S, WAIT_S, Peer
 from tests.differential.mosquitto.session import SHORT_S, Session
+from tests.differential.mosquitto.steps.acknowledging import acknowledge, stop_holding
 from tests.differential.mosquitto.steps.connecting import connect
+from tests.differential.mosquitto.steps.moving import unload
 from tests.differential.mosquitto.steps.publishing import publish
 from tests.differential.mosquitto.steps.registry import Chance, action
 from tests.differential.mosquitto.steps.subscribing import subscribe
@@ -68,7 +70,7 @@ def hub(chance: Chance) -> list[Step]:
 async def retain_many(session: Session, client: str, count: int, qos: int) -> None:
     await asyncio.gather(
         *(
-            publish(session, client, f"many/{one % 7}/{one}", ["r"], qos, retain=True)
+            publish(session, client, f"many/{one % 7}/{one}", [f"r{one}"], qos, retain=True)
             for one in range(count)
         )
     )
@@ -84,6 +86,26 @@ def many_retained_messages(chance: Chance) -> list[Step]:
         ),
         _publish(chance, "many/3/3", retain=True),
         _step("subscribe", "a", filters={"many/3/+": 1, "many/+/3": 0}),
+    ]
+
+
+@action(_unused)
+async def subscribe_across_owners(session: Session, client: str, qos: int) -> None:
+    """Take some retained messages from one owner, and the others from the next."""
+    session.peers[client].holds = True
+    await subscribe(session, client, {"many/#": qos})
+    for count in (3, 20):
+        await session.settle()
+        await unload(session)
+        await acknowledge(session, client, count)
+    await stop_holding(session, client)
+
+
+def interrupted_retained_messages(chance: Chance) -> list[Step]:
+    return [
+        _step("retain_many", "p", count=40, qos=2),
+        _step("connect", "a", properties={"receive_maximum": 7}),
+        _step("subscribe_across_owners", "a", qos=chance.choice((1, 2))),
     ]
 
 
@@ -208,6 +230,7 @@ SCENARIOS = (
     statistics,
     hub,
     many_retained_messages,
+    interrupted_retained_messages,
     long_times_offline,
     bridge,
     expiring_messages,
