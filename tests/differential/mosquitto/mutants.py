@@ -29,6 +29,20 @@ MUTANTS = (
         "return False",
     ),
     mutant(
+        "new_owner_drops_the_fleet",
+        "a change of owner ends all connections",
+        f"{FEATURE}/link.py",
+        "if connection.state is State.NOT_RESUMABLE:",
+        "if True:",
+    ),
+    mutant(
+        "no_sys_topics",
+        "a subscription to `$SYS` stays silent",
+        f"{FEATURE}/system_topics.py",
+        "if not wanted.filter.startswith(SYSTEM_PREFIX) or wanted.retain_handling > is_new:",
+        "if True:",
+    ),
+    mutant(
         "expired_message_is_sent",
         "a waiting message does not expire",
         f"{FEATURE}/delivery.py",
