@@ -1812,6 +1812,62 @@ CATALOG: tuple[Mutant, ...] = (
         workload="mqtt",
     ),
     _mutant(
+        "mqtt_member_keeps_shared_messages",
+        "T9: an offline member keeps the messages of its shared subscription",
+        (
+            "broker/features/mqtt/delivery.py",
+            "if ready and group.id in self._store.stranded and",
+            "if False and",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_qos_2_taken_back",
+        "T9: a shared subscription takes back a message that was sent with QoS 2",
+        (
+            "broker/features/mqtt/store.py",
+            "one.group == group.id and one.qos == 1",
+            "one.group == group.id",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_taken_back_only_in_memory",
+        "T9: the next owner does not know that messages were taken back",
+        (
+            "broker/features/mqtt/delivery.py",
+            "group.id, left.last_packet_id))",
+            "group.id, left.last_packet_id), False)",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_missed_messages_not_copied",
+        "T10: the copy lacks what a lagging session has yet to match",
+        (
+            "broker/features/mqtt/owed.py",
+            "found.ordinal in queued or self._is_missed(found)",
+            "found.ordinal in queued",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_queued_messages_not_copied",
+        "T10: the copy lacks the messages in the sessions' queues",
+        ("broker/features/mqtt/owed.py", "queued.update(session.ordinals)", "pass"),
+        workload="mqtt",
+    ),
+    _mutant(
+        "mqtt_log_deleted_before_copy",
+        "T10: retention deletes the log although the copy has failed or is still being written",
+        (
+            "broker/topic/retention/holds.py",
+            "once_copied and self._topic.owed.can_copy",
+            "self._topic.owed.can_copy",
+        ),
+        workload="mqtt",
+    ),
+    _mutant(
         "half_rollback_unconditional",
         "H2: a rollback cancels a message whose commit was stored while the rollback waited",
         (

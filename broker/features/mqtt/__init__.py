@@ -19,6 +19,7 @@ reasons.
 - `intake`: stores published messages in batches.
 - `messages`: their form in a batch.
 - `routing`, `matching`: match the log's messages with the subscriptions.
+- `deferring`: holds back the messages of open transactions.
 - `owed`: names the messages that retention must keep for the sessions.
 - `delivery`: sends queued messages, and handles their acknowledgements.
 - `retained`: stores the retained messages, and reads them for new subscriptions.

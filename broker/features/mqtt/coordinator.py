@@ -206,7 +206,7 @@ class MqttCoordinator:
         fetcher = self._host.open_fetcher()
         while True:
             self._has_messages.clear()
-            end = fetcher.readable_end(True)
+            end = fetcher.readable_end(not self._routing.can_defer)
             try:
                 await self.retained.until_room()
                 has_more = await self._routing.route_next() and self._store.routed_ordinal < end

@@ -270,7 +270,7 @@ class Delivery:
                         break
                     self._send_copy(connection, session, copy)
                 elif not session.queue:
-                    if session.lagging_from is not None:
+                    if session.can_catch_up:
                         self._needs_log(session)
                     return has_room
                 elif has_room or not session.queue[0].qos:
@@ -286,9 +286,9 @@ class Delivery:
         return False
 
     def _next_copy(self, session: MqttSession, has_room: bool) -> Copy | None:
-        if not session.queue and session.lagging_from is not None:
+        if not session.queue and session.can_catch_up:
             self._needs_log(session)
-        has_shared = any(x.queue or x.lagging_from is not None for x in self._groups(session))
+        has_shared = any(x.queue or x.can_catch_up for x in self._groups(session))
         copy = self.reader.next_copy(session, self._topic_of, has_shared)
         if copy is None and has_shared and has_room and not session.queue:
             self.reader.offer_to_shared(session)
@@ -363,7 +363,7 @@ class Delivery:
         if ready and group.id in self._store.stranded and self._level() >= MQTT_FLEETS:
             for left in [*self._store.stranded[group.id]]:
                 self._journal.change(TakenBack(left.id, group.id, left.last_packet_id))
-        while ready and (group.queue or group.lagging_from is not None):
+        while ready and (group.queue or group.can_catch_up):
             member = ready.popleft()
             if not self._drain(self.online[member], member):
                 continue

@@ -208,6 +208,23 @@ class CopyNamed(NamedTuple):
     key: str
 
 
+class Deferred(NamedTuple):
+    """A message of an open transaction waits for its commit. The fields are those of `Queued`."""
+
+    session: int
+    ordinal: int
+    qos: int
+    retain: bool
+    identifiers: bytes
+
+
+class Decided(NamedTuple):
+    """A deferred message's transaction has ended. After a commit, a `Queued` follows."""
+
+    session: int
+    ordinal: int
+
+
 MqttChange = (
     Opened
     | Ended
@@ -233,6 +250,8 @@ MqttChange = (
     | RetainedSent
     | Missing
     | CopyNamed
+    | Deferred
+    | Decided
 )
 """The position of each type here is its stored number, so new types go last."""
 

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
+from collections.abc import Sized
+from itertools import takewhile
 from typing import Final
 
 from broker.api.requests import OffsetOutOfRange
 from broker.features.mqtt.context import MqttContext, MqttHost
+from broker.features.mqtt.deferring import Deferring
 from broker.features.mqtt.delivery import Delivery
 from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.matching import Found, copy_for, matches, messages_in
@@ -51,9 +54,16 @@ class Routing:
         self._level = context.level
         self._journal = journal
         self._delivery = delivery
+        self._transactions = host.log.transactions
+        self._deferring = Deferring(self._transactions, store, journal, delivery)
         self._unread: OrderedDict[int, list[StoredEntry]] = OrderedDict()
         """By session id, the entries that were read for it and did not fit into its queue."""
         self._unread_bytes = 0
+
+    @property
+    def can_defer(self) -> bool:
+        """Whether routing goes on behind an open transaction, which older brokers cannot store."""
+        return self._level() >= MQTT_FLEETS
 
     async def _read(self, ordinal: int) -> tuple[list[StoredEntry], int]:
         """Return the entries from an ordinal on, and the ordinal after them."""
@@ -67,15 +77,20 @@ class Routing:
         return [*entries], end
 
     async def _read_log(self, ordinal: int) -> tuple[list[StoredEntry], int]:
+        """Read also the entries of open transactions, but not those of aborted ones."""
+        known_from = self._transactions.known_from
         try:
-            entries = await self._fetcher.read(ordinal, READ_BYTES, True, uncompacted=True)
+            entries = await self._fetcher.read(ordinal, READ_BYTES, uncompacted=True)
         except OffsetOutOfRange:
             return [], self._skip_deleted(ordinal, await self._fetcher.start_offset())
+        if known_from != self._transactions.known_from:  # an abort may have been forgotten
+            return await self._read_log(ordinal)
         if entries:
             size_bytes = sum(len(one.entry.body) for one in entries)
             self._fetcher.served(ordinal, entries[-1], size_bytes, uses_rate=False)
         end = self._fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
-        return [one.entry for one in entries], end
+        aborted = self._transactions.aborted
+        return [one.entry for one in entries if one.entry.first_ordinal not in aborted], end
 
     def _skip_deleted(self, ordinal: int, start: int) -> int:
         if start > ordinal and not self._owed.start <= ordinal < self._owed.below:
@@ -95,13 +110,18 @@ class Routing:
         entries, end = await self._read(first)
         if not store.subscribers:
             entries = [one for one in entries if one.is_extended]
+        if not self.can_defer:
+            end = max(min(end, self._fetcher.readable_end(True)), first)
+        open_entries = self._deferring.open_entries(entries)
         for found in messages_in(self._name, entries, first, end):
-            self._route(found)
+            self._route(found, found.ordinal - found.batch_index in open_entries)
         store.routed_ordinal = end
         return end > first
 
-    def _route(self, found: Found) -> None:
+    def _route(self, found: Found, is_open: bool) -> None:
         store, heading, stored = self._store, found.heading, None
+        if is_open:  # no MQTT client has published it, whatever its envelope says
+            heading.retain, heading.is_will, heading.packet_id = False, False, 0
         if heading.retain:
             stored = found.stored()
             data = heading.SerializeToString() if heading.payload else b""
@@ -124,12 +144,16 @@ class Routing:
                     self._note_skipping(session, found.ordinal, not is_owed)
                 if is_owed and session.missed is not None:
                     session.missed += 1
-            elif not is_owed or (not queued.qos and found.ordinal < self._loaded_ordinal):
+            elif not is_owed or not (
+                queued.qos or is_open or found.ordinal >= self._loaded_ordinal
+            ):
                 continue
-            elif self._is_full(session):
+            elif self._is_full(session.deferred if is_open else session.queue):
                 lagging = Lagging(session.id, True, found.ordinal)
                 self._journal.change(lagging, session.is_durable)
                 session.missed = 1
+            elif is_open:
+                self._deferring.defer(session, queued)
             else:
                 self._delivery.queue(session, queued)
                 is_wanted_now = is_wanted_now or self._delivery.is_online(session)
@@ -141,10 +165,10 @@ class Routing:
         if is_skipped(session.skipped, ordinal) != skips and self._level() >= MQTT_FLEETS:
             self._journal.change(Skipping(session.id, ordinal), session.is_durable)
 
-    def _is_full(self, session: MqttSession) -> bool:
+    def _is_full(self, messages: Sized) -> bool:
         if self._store.queued_messages >= self._limits.queued_per_topic:
-            return len(session.queue) >= min(MIN_QUEUED, self._limits.queued_per_session)
-        return len(session.queue) >= self._limits.queued_per_session
+            return len(messages) >= min(MIN_QUEUED, self._limits.queued_per_session)
+        return len(messages) >= self._limits.queued_per_session
 
     # --- older messages
 
@@ -160,17 +184,28 @@ class Routing:
         if session.id not in self._store.sessions:
             return
         end = min(end, self._store.routed_ordinal) if end > first else routed
+        open_entries = self._deferring.open_entries(entries)
         for found in messages_in(self._name, entries, first, end):
             queued = copy_for(session, self._store.subscribers, found)
-            if queued and (queued.qos or not is_skipped(session.skipped, found.ordinal)):
-                if self._is_full(session):
+            if not queued or (not queued.qos and is_skipped(session.skipped, found.ordinal)):
+                continue
+            if found.ordinal - found.batch_index in open_entries:
+                if self._is_full(session.deferred) or not self.can_defer:
                     end = found.ordinal
-                    self._keep_unread(session.id, [x for x in entries if x.end_ordinal > end])
+                    self._deferring.stall(session)
                     break
+                self._deferring.defer(session, queued)
+            elif self._is_full(session.queue):
+                end = found.ordinal
+                rest = (one for one in entries if one.end_ordinal > end)
+                decided = takewhile(lambda one: one.first_ordinal not in open_entries, rest)
+                self._keep_unread(session.id, [*decided])
+                break
+            else:
                 self._delivery.queue(session, queued)
                 self._delivery.cache(found.ordinal, found.stored())
-                if session.missed:
-                    session.missed -= 1
+            if session.missed:
+                session.missed -= 1
         is_lagging = end < self._store.routed_ordinal
         self._journal.change(Lagging(session.id, is_lagging, end), session.is_durable)
 

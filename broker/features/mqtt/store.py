@@ -12,6 +12,8 @@ from broker.features.mqtt.records import (
     Acknowledged,
     Attached,
     CopyNamed,
+    Decided,
+    Deferred,
     Ended,
     HandedOff,
     KeptQueued,
@@ -50,6 +52,7 @@ GROUP_PREFIX: Final = "\0"
 _NO_READS: Final[Mapping[str, Position]] = {}
 
 Subscribers = dict["MqttSession", Subscribed]
+BacklogChange = Lagging | Skipping | Deferred | Decided | TakenBack
 ReadChange = Reading | SentAhead | ReadEnded | RetainedSent | Missing
 
 
@@ -59,9 +62,11 @@ class MqttSession:
     __slots__ = (
         "attached",
         "checked_filters",
+        "deferred",
         "deliveries",
         "id",
         "in_flight",
+        "is_stalled",
         "lagging_from",
         "last_delivery",
         "last_packet_id",
@@ -93,6 +98,10 @@ class MqttSession:
         self.lagging_from: int | None = None
         self.missed: int | None = None
         """How many messages it is owed from `lagging_from` on, if this owner has counted them."""
+        self.deferred: dict[int, Deferred] = {}
+        """By ordinal, its messages of open transactions."""
+        self.is_stalled = False
+        """Whether it lags, and cannot go on until a transaction ends."""
         self.skipped: Skipped = ()
         self.was_taken_from = False
         self.attached: Attached | None = None
@@ -127,10 +136,14 @@ class MqttSession:
         return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
 
     @property
+    def can_catch_up(self) -> bool:
+        return self.lagging_from is not None and not self.is_stalled
+
+    @property
     def ordinals(self) -> list[int]:
-        """The log's messages that are in flight or queued."""
+        """The log's messages that are in flight, queued or deferred."""
         pending = chain(filter(None, self.in_flight.values()), self.queue)
-        return [one.ordinal for one in pending if not one.is_retained_copy]
+        return [one.ordinal for one in pending if not one.is_retained_copy] + [*self.deferred]
 
     @property
     def floor(self) -> int | None:
@@ -168,6 +181,7 @@ class MqttSession:
         yield from (Received(self.id, one, True) for one in sorted(self.received))
         if self.lagging_from is not None:
             yield Lagging(self.id, True, self.lagging_from)
+        yield from self.deferred.values()
         yield from (Skipping(self.id, one) for one in self.skipped)
         if self.was_taken_from:
             yield TakenBack(self.id, 0, self.last_packet_id)
@@ -212,6 +226,8 @@ class MqttStore:
         self.retained = RetainedTable(retained)
         self._copied_keys: dict[int, str] = {}
         self.queued_messages = self.last_session_id = 0
+        self.deferring: dict[MqttSession, None] = {}
+        """The sessions that have deferred messages."""
         self.stranded: dict[int, dict[MqttSession, None]] = {}
         """By a shared subscription's session id, the offline sessions that have its messages."""
         self.newly_stranded: dict[int, None] = {}
@@ -302,16 +318,8 @@ class MqttStore:
                 self._subscribe(session, change)
             case Unsubscribed():
                 self._unsubscribe(session, change.filter)
-            case Lagging():
-                session.lagging_from = change.ordinal if change.is_lagging else None
-                kept = from_ordinal(session.skipped, change.ordinal)
-                session.skipped = kept if change.is_lagging else ()
-            case Skipping():
-                session.skipped = with_bound(session.skipped, change.ordinal)
-            case TakenBack():
-                session.last_packet_id, session.was_taken_from = change.last_packet_id, True
-                if change.group:
-                    self._take_back(session, self.sessions[change.group])
+            case Lagging() | Skipping() | Deferred() | Decided() | TakenBack():
+                self._change_backlog(session, change)
             case Reading() | SentAhead() | ReadEnded() | RetainedSent() | Missing():
                 self._read(session, change)
             case Ended():
@@ -319,8 +327,29 @@ class MqttStore:
                 self.stranded.pop(session.id, None)
                 for topic_filter in [*session.subscriptions]:
                     self._unsubscribe(session, topic_filter)
-                self.queued_messages -= len(session.queue)
+                self.queued_messages -= len(session.queue) + len(session.deferred)
+                self.deferring.pop(session, None)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
+
+    def _change_backlog(self, session: MqttSession, change: BacklogChange) -> None:
+        match change:
+            case Lagging():
+                session.lagging_from = change.ordinal if change.is_lagging else None
+                kept = from_ordinal(session.skipped, change.ordinal)
+                session.skipped = kept if change.is_lagging else ()
+            case Deferred():
+                session.deferred[change.ordinal], self.deferring[session] = change, None
+                self.queued_messages += 1
+            case Decided():
+                self.queued_messages -= session.deferred.pop(change.ordinal, None) is not None
+                if not session.deferred:
+                    self.deferring.pop(session, None)
+            case Skipping():
+                session.skipped = with_bound(session.skipped, change.ordinal)
+            case TakenBack():
+                session.last_packet_id, session.was_taken_from = change.last_packet_id, True
+                if change.group:
+                    self._take_back(session, self.sessions[change.group])
 
     def _update_stranded(self, session: MqttSession, is_stranded: bool) -> None:
         pending = chain(filter(None, session.in_flight.values()), session.queue)
@@ -345,6 +374,7 @@ class MqttStore:
         }
         for packet_id in sent:
             del member.in_flight[packet_id]
+            member.deliveries.pop(packet_id, None)
         taken = [*sent.values(), *(one for one in member.queue if one.group == group.id)]
         member.queue = deque(one for one in member.queue if one.group != group.id)
         group.queue.extendleft(type(x)(group.id, x.ordinal, x.qos, x.retain) for x in taken[::-1])

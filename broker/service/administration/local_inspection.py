@@ -12,6 +12,7 @@ from broker.access.context import require_principal
 from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
 from broker.cluster.ownership.topic_registry import LoadFailure
+from broker.features.mqtt.feature import Mqtt
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.inspection import Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
@@ -26,10 +27,11 @@ from broker.service.administration.search.values import (
 from broker.service.administration.stats import topic_stats, unloaded_stats
 from broker.service.broker import Broker
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
-from broker.service.doctor.topic_rules import UNLOADABLE
+from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
+from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import MessageTrace
 from magnetar.admin.topic_values import Blocked, TopicStats
@@ -192,6 +194,9 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
     ):
         return _BLOCKED, backlog
     if any(not one.consumers and one.name not in topic.replication.subscriptions for one in behind):
+        return _UNATTENDED, backlog
+    is_large = topic.features.get(Mqtt) and topic.log.managed.size_bytes >= MQTT_KEPT_BYTES
+    if is_large and topic.holds.of_kind(FIRST_SUBSCRIPTION):
         return _UNATTENDED, backlog
     lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
     lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)

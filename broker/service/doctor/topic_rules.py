@@ -18,11 +18,13 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
-from broker.topic.retention.holds import PEER, SUBSCRIPTION, TRANSACTION
+from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
 
 UNLOADABLE: Final = "unloadable"
+MQTT_KEPT_BYTES: Final = 1 << 20
+"""The size from which an MQTT topic without a retention is reported."""
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
 
 
@@ -127,6 +129,16 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
             "they get no messages until it can be read",
             "start the bookies that are down",
             magnetar("admin bookies list"),
+        )
+    keeps_all = any(one.kind == FIRST_SUBSCRIPTION.code for one in stats.holds)
+    if state is not None and keeps_all and stats.storage_bytes >= MQTT_KEPT_BYTES:
+        yield Finding(
+            WARNING,
+            Code.SPACE_KEPT,
+            f"the MQTT topic {name} has no retention, and has {stats.storage_bytes:,} bytes",
+            "it keeps every message, even those that all sessions have received",
+            "set a retention; sessions still get what they are owed, and retained messages stay",
+            magnetar("admin policies set", "retention_minutes=60", topic=name),
         )
 
 

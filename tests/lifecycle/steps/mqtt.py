@@ -147,6 +147,61 @@ async def read_states(world: World, site: Site) -> None:
     require(states == sorted(wanted.items()), LOST, f"{site} retains {states}, not {wanted}")
 
 
+@step(3, _with_devices)
+async def expire_device_log(world: World, site: Site) -> None:
+    """Set a retention that keeps nothing. What the devices are owed must not keep the log."""
+    policies = {"retention_minutes": 1, "retention_bytes": 0, "max_ledger_entries": 2}
+    await site.admin.policies.set(policies, topic=TOPIC)
+    await site.admin.topics.unload(TOPIC)  # closes the open ledger
+    await publish_to_devices(world, site)
+
+    async def is_freed() -> None:
+        await site.maintain(TOPIC)
+        ledgers = (await site.admin.topics.stats(TOPIC)).ledgers
+        require(len(ledgers) <= 1, MANUAL, f"devices at {site} keep {len(ledgers)} ledgers")
+
+    await eventually(is_freed)
+
+
+@step(2, _devices)
+async def send_command_in_transaction(world: World, target: tuple[Site, str]) -> None:
+    """Devices connect, publish and receive while the transaction is open."""
+    (site, name), payload = target, b"%d" % world.new_number()
+    transaction = site.operator.transaction(900)
+    async with await site.operator.create_producer(TOPIC) as producer:
+        await connect_device(world, target)
+        await producer.send(payload, partition_key=f"{name}/in", transaction=transaction)
+    await publish_to_devices(world, site)
+    if world.chance(0.5):
+        await site.admin.topics.unload(TOPIC)
+    await connect_device(world, target)
+    if world.chance(0.6):
+        await transaction.commit()
+        world.fleets[site].published(name, payload, retain=False)
+    else:
+        await transaction.abort()
+
+
+@step(2, _with_devices)
+async def lose_worker(world: World, site: Site) -> None:
+    """A member of a shared subscription leaves with its jobs, and a later one gets them."""
+    jobs = [b"%d" % world.new_number() for _ in range(3)]
+    async with _client(world, site, "leaving", **PERSISTENT) as client:
+        await client.subscribe("$share/workers/jobs")
+        await client.publish("jobs", *jobs)
+        await client.peek()
+    await (restart_broker(world, site) if world.chance(0.5) else site.admin.topics.unload(TOPIC))
+    async with _client(world, site, "staying") as client:
+        await client.subscribe("$share/workers/jobs")
+        await client.publish("jobs", b"end")
+        found = await client.payloads()
+        while found[-1] != b"end":
+            found += await client.payloads()
+    require(found[:-1] == jobs, LOST, f"the worker at {site} got {found}, not {jobs}")
+    async with _client(world, site, "leaving"):
+        pass
+
+
 @step(1, _devices)
 async def reset_device(world: World, target: tuple[Site, str]) -> None:
     site, name = target

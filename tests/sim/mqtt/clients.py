@@ -198,6 +198,21 @@ class Subscriber(Device):
             raw.send(Event.PUBCOMP, packet_id)
 
 
+class Deserter(Subscriber):
+    """A member of a shared subscription that acknowledges nothing, and is gone after the heal."""
+
+    async def visit(self, broker: str) -> None:
+        if self.is_subscribed and self.world.healed:
+            await asyncio.sleep(5.0)
+            return
+        async with self.connected(broker, self.name, receive_maximum=3, **PERSISTENT) as raw:
+            async with asyncio.timeout(TIMEOUT_S):
+                await raw.subscribe(*self._filters, qos=self._qos)
+            self.is_subscribed = True
+            await self.pause(0.5)
+        await self.pause(2.0)
+
+
 class Visitor(Device):
     """Checks that no retained message is missing, or older than the last acknowledged one."""
 

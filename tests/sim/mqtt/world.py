@@ -11,7 +11,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults
 from tests.sim.config import PlannedFault
 from tests.sim.mqtt.broker import MqttBroker
-from tests.sim.mqtt.clients import Mortal, Publisher, Resident, Subscriber, Visitor
+from tests.sim.mqtt.clients import Deserter, Mortal, Publisher, Resident, Subscriber, Visitor
 from tests.sim.mqtt.history import ALONE, EXACT, MIXED, RECONNECT_TIMEOUT_S, WILLS, MqttHistory
 from tests.sim.mqtt.retained import Dashboard, Sensor
 from tests.sim.queues.world import LONG_FAULTS, SHORT_FAULTS, until_none
@@ -64,6 +64,7 @@ class MqttWorld(ClusterWorld):
             *(Subscriber(self, name, name, "data/#", WILLS) for name in ALONE),
             *(Subscriber(self, f"e{n}", EXACT, exact) for n in range(2)),
             *(Subscriber(self, f"x{n}", MIXED, mixed, qos=1, is_clean=n > 0) for n in range(2)),
+            Deserter(self, "deserter", MIXED, mixed, qos=1),
         ]
         self.visitor = Visitor(self, "visitor")
         mortals = [Mortal(self, f"m{n}") for n in range(2)]

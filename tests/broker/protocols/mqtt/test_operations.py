@@ -60,3 +60,18 @@ async def test_a_backlog_quota_counts_what_sessions_need(cluster, publisher):
     await eventually(reason_after_maintenance, 0x97)
     await (await cluster.client("<late>", **PERSISTENT)).receive(3)
     await eventually(reason_after_maintenance, 0)
+
+
+async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
+    admin, device = (await cluster.sdk()).admin, await cluster.client()
+
+    async def commands():
+        return [(one.severity, one.command) for one in await admin.diagnose() if one.topic]
+
+    await device.publish("a", b"small")
+    assert await commands() == []
+    await device.publish("a", bytes(1 << 20))
+    command = "magnetar admin policies set retention_minutes=60 --topic mqtt"
+    assert await commands() == [("warning", command)]
+    await admin.policies.set({"retention_minutes": 60}, topic="mqtt")
+    await eventually(commands, [])

@@ -101,6 +101,12 @@ MQTT_CHANGES = [
     mqtt.Ended(1),
     mqtt.Retained("a", 8, b"message", 2**41),
 ]
+MQTT_BACKLOGS = [
+    mqtt.Skipping(1, 2**40),
+    mqtt.TakenBack(1, 7, 65_535),
+    mqtt.Deferred(1, 2**40, 2, True, b"\0\0\1,"),
+    mqtt.Decided(1, 2**40),
+]
 MQTT_READS = [
     mqtt.Reading(1, "a/#", "a\x01é", 2**40),
     mqtt.SentAhead(1, "a/#", "a\x01z"),
@@ -129,6 +135,7 @@ RECORDS: dict[str, StateRecord] = {
     "leases_changed": LeasesChanged(has_leases=True),
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
     "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
+    "mqtt_backlogs": mqtt.records_of(2**40, MQTT_BACKLOGS)[0],
     "mqtt_reads": mqtt.records_of(2**40, MQTT_READS)[0],
     "queue_unset": QueueSet(None),
     "transaction_joined": transactions.TransactionJoined(INFO),
@@ -325,3 +332,9 @@ def test_damaged_records_are_refused(name: str) -> None:
     ):
         with pytest.raises(CorruptRecord):
             decode(damaged)
+
+
+def test_changes_of_mqtt_backlogs_keep_their_types() -> None:
+    decoded = mqtt.changes_in(RECORDS["mqtt_backlogs"].data)
+
+    assert [*map(repr, decoded)] == [*map(repr, MQTT_BACKLOGS)]

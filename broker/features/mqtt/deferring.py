@@ -1,0 +1,67 @@
+"""Keeps the messages of open transactions out of the sessions' queues until they commit (T12)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cache
+
+from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.journal import Journal
+from broker.features.mqtt.records import Decided, Deferred, Queued
+from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.transaction_state import TransactionState
+
+
+class Deferring:
+    """Lets routing go on behind an open transaction. Callers of its methods commit."""
+
+    def __init__(
+        self, transactions: TransactionState, store: MqttStore, journal: Journal, delivery: Delivery
+    ) -> None:
+        self._transactions = transactions
+        self._store = store
+        self._journal = journal
+        self._delivery = delivery
+        self._awaited: set[int] | None = None
+        """The transactions whose end may release something. None before the first `release`."""
+        self._stalled: dict[MqttSession, None] = {}
+
+    def _is_open(self, ordinal: int) -> bool:
+        state = self._transactions
+        return ordinal >= state.open_from and any(ordinal in x.ranges for x in state.open.values())
+
+    def open_entries(self, entries: Iterable[StoredEntry]) -> set[int]:
+        """Return the first ordinals of the entries whose transactions are open.
+
+        It first queues what has been committed, which must precede these entries.
+        """
+        self._release()
+        found = {one.first_ordinal for one in entries if self._is_open(one.first_ordinal)}
+        if found:
+            self._awaited = {*self._transactions.open}
+        return found
+
+    def defer(self, session: MqttSession, queued: Queued) -> None:
+        fields = queued.ordinal, queued.qos, queued.retain, queued.identifiers
+        self._journal.change(Deferred(session.id, *fields), session.is_durable)
+
+    def stall(self, session: MqttSession) -> None:
+        """Make a lagging session that can defer no more wait for the end of a transaction."""
+        session.is_stalled, self._stalled[session] = True, None
+
+    def _release(self) -> None:
+        transactions, store = self._transactions, self._store
+        if self._awaited is not None and self._awaited <= transactions.open.keys():
+            return
+        is_open = cache(self._is_open)
+        for session in [*store.deferring]:
+            for one in [x for x in session.deferred.values() if not is_open(x.ordinal)]:
+                self._journal.change(Decided(session.id, one.ordinal), session.is_durable)
+                if one.ordinal not in transactions.aborted:
+                    self._delivery.queue(session, Queued(*one))
+        for session in self._stalled:
+            session.is_stalled = False
+            self._delivery.wake(session)
+        self._stalled.clear()
+        self._awaited = {*transactions.open} if store.deferring else set()
