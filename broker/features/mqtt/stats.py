@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.store import MqttStore
 from broker.topic.log.owed_log import OwedLog
 from magnetar.admin.topic_values import MqttStats
 from metadata.gaps import Gaps
@@ -30,18 +30,20 @@ def sessions_behind(store: MqttStore, gaps: Gaps, copies: OwedLog) -> list[Behin
         in_log = gaps.count(max(ordinal, copies.below), store.routed_ordinal)
         return copies.messages_from(ordinal) + in_log
 
-    def behind(session: MqttSession, floor: int) -> Behind:
-        messages = len(session.ordinals)
+    slowest = largest = None
+    for session in store.sessions.values():
+        if (floor := session.floor) is None:
+            continue
+        messages = len(session.queue) + len(session.in_flight) + len(session.deferred)
         if session.lagging_from is not None:
             missed = session.missed
             messages += stored_from(session.lagging_from) if missed is None else missed
-        return Behind(session.share or session.opened.client_id, floor, messages)
-
-    found = [behind(x, floor) for x in store.sessions.values() if (floor := x.floor) is not None]
-    if not found:
+        if slowest is None or floor < slowest.floor:
+            slowest = Behind(session.share or session.opened.client_id, floor, messages)
+        if largest is None or messages > largest.messages:
+            largest = Behind(session.share or session.opened.client_id, floor, messages)
+    if slowest is None or largest is None:
         return []
-    slowest = min(found, key=lambda one: (one.floor, one.name))
-    largest = max(found, key=lambda one: one.messages)
     return [slowest, largest] if largest.messages > slowest.messages else [slowest]
 
 

@@ -142,6 +142,8 @@ class MqttSession:
     @property
     def ordinals(self) -> list[int]:
         """The log's messages that are in flight, queued or deferred."""
+        if not (self.queue or self.in_flight):
+            return [*self.deferred]
         pending = chain(filter(None, self.in_flight.values()), self.queue)
         return [one.ordinal for one in pending if not one.is_retained_copy] + [*self.deferred]
 
@@ -151,7 +153,7 @@ class MqttSession:
         ordinals = self.ordinals
         if self.lagging_from is not None:
             ordinals.append(self.lagging_from)
-        return min(ordinals, default=None)
+        return min(ordinals) if ordinals else None
 
     def keeps(self, queued: Queued | None) -> bool:
         """Return whether the next owner must know a message, if only to give it to its group."""

@@ -75,3 +75,13 @@ async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
     assert await commands() == [("warning", command)]
     await admin.policies.set({"retention_minutes": 60}, topic="mqtt")
     await eventually(commands, [])
+
+
+async def test_the_largest_backlog_is_not_hidden_by_an_older_one(cluster, publisher):
+    await offline(cluster, "backend", "c")
+    await publisher.publish("c", b"1", b"2", b"3")
+
+    stats = await (await cluster.sdk()).admin.topics.stats("mqtt")
+
+    owed = [(one.name, one.backlog_messages) for one in stats.holds if one.name]
+    assert (owed, stats.mqtt.backlog_messages) == ([("backend", 3), ("<late>", 2)], 2)
