@@ -144,6 +144,7 @@ class MqttCoordinator:
             task.cancel()
         self.clients.close()
         self._delivery.close()
+        self._journal.close()
 
     def close(self, error: MagnetarError) -> None:
         """Cancel the tasks and timers, and end all links with `error`."""

@@ -400,7 +400,7 @@ class Delivery:
                 )
         elif is_known:
             is_kept = session.keeps(session.in_flight[packet_id])
-            self._journal.change(Acknowledged(session.id, packet_id), is_kept)
+            self._journal.acknowledge(Acknowledged(session.id, packet_id), is_kept)
         if event.credit_bytes:
             self._journal.send(connection, request=event.request, credit_bytes=event.credit_bytes)
         connection.resend.pop(packet_id, None)

@@ -6,13 +6,15 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from broker.features.mqtt.context import MqttHost
 from broker.features.mqtt.events_pb2 import Event, Events
-from broker.features.mqtt.records import MqttChange, records_of
+from broker.features.mqtt.records import Acknowledged, MqttChange, records_of
 from broker.features.mqtt.store import MqttSession, MqttStore
 from magnetar.errors import MagnetarError
+
+ACKNOWLEDGEMENT_DELAY_S: Final = 0.05
 
 Send = Callable[[Events], None]
 """Sends events to one broker."""
@@ -58,6 +60,9 @@ class Journal:
         self._host = host
         self._store = store
         self._changes: list[MqttChange] = []
+        self._acknowledgements = 0
+        """How many of the changes may wait for a later commit."""
+        self._timer: asyncio.TimerHandle | None = None
         self._after_changes = _Outgoing(Events)
         self._at_once = _Outgoing(Events)
         self._waiting: deque[list[_Outgoing]] = deque()
@@ -74,6 +79,20 @@ class Journal:
         if is_durable:
             self._changes.append(change)
 
+    def acknowledge(self, change: Acknowledged, is_durable: bool) -> None:
+        """Like `change`, but share the write of a later change, if one follows soon.
+
+        Nothing depends on it, and a snapshot that comes between does no harm.
+        """
+        self.change(change, is_durable)
+        self._acknowledgements += is_durable
+
+    def close(self) -> None:
+        """Cancel the timer for the acknowledgements that wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
     def send(self, connection: RemoteConnection, **fields: Any) -> Event:
         """Send an event once the changes up to the next commit are durable."""
         return self._after_changes[connection.send].events.add(connection=connection.id, **fields)
@@ -87,10 +106,19 @@ class Journal:
 
         With `always_write`, the routed ordinal is written even if nothing has changed.
         """
-        changes, self._changes = self._changes, []
+        if at_once := self._at_once:
+            self._at_once = _Outgoing(Events)
+            _send(at_once)
+        if len(self._changes) == self._acknowledgements and not (
+            always_write or self._after_changes
+        ):
+            if self._changes and self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(
+                    ACKNOWLEDGEMENT_DELAY_S, self._write_acknowledgements
+                )
+            return
+        changes, self._changes, self._acknowledgements = self._changes, [], 0
         outgoing, self._after_changes = self._after_changes, _Outgoing(Events)
-        at_once, self._at_once = self._at_once, _Outgoing(Events)
-        _send(at_once)
         if changes or always_write:
             self._waiting.append([outgoing])
             *first, last = records_of(self._store.routed_ordinal, changes)
@@ -108,6 +136,10 @@ class Journal:
         self._after_changes[lambda _events: is_durable.set()] = Events()
         self.commit(always_write=True)
         await is_durable.wait()
+
+    def _write_acknowledgements(self) -> None:
+        self._timer = None
+        self.commit(always_write=bool(self._changes))
 
     def _written(self, routed_ordinal: int, error: MagnetarError | None) -> None:
         if error is None:  # otherwise the topic is closing, and the events wait for good
