@@ -37,7 +37,7 @@ from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
 from metadata.levels import MQTT_FLEETS
 
-TAKEOVER_TIMEOUT_S: Final = 1.0
+TAKEOVER_TIMEOUT_S: Final = 3.0
 
 _log = logging.getLogger(__name__)
 
@@ -80,7 +80,7 @@ class Clients:
         self._busy: dict[str, _Busy] = {}
         self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
         self._successors: dict[MqttSession, list[tuple[RemoteConnection, Event]]] = {}
-        """The CONNECTs that wait for the end of a session's connection at another broker."""
+        """The CONNECTs that wait for the end of a session's earlier connection."""
         self._retained_limit = RetainedLimit(store.retained, context)
 
     @property
@@ -151,9 +151,7 @@ class Clients:
             return
         if (session := store.by_client.get(wanted.client_id)) is not None:
             if (old := self._delivery.online.get(session)) is not None:
-                if session in self._successors or (
-                    session.opened.will and old.send != connection.send
-                ):
+                if session.opened.will:
                     self._await_end(old, session, connection, event)
                     return
                 self._send_taken_over(old)

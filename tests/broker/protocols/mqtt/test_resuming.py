@@ -168,6 +168,22 @@ async def test_what_clients_do_while_there_is_no_owner_takes_effect(cluster):
     await eventually(lambda: len(link(cluster.nodes[0])._connections) == 1)
 
 
+async def test_a_goodbye_that_waits_for_an_owner_is_not_overtaken_by_the_return(cluster):
+    watcher, first = await watching(cluster), await cluster.client("a", will=Will(WILLS, b"a"))
+    gate = without_owner(node := cluster.nodes[0])
+    await cluster.reload("abandon")
+    await eventually(lambda: not link(node).is_open)
+    first.writer.write(packet(0xE0, b""))
+    await first.closed()
+    connecting = asyncio.create_task(cluster.client("a"))
+    await eventually(lambda: link(node).has_new_clients)
+
+    gate.set()
+
+    await connecting
+    assert not await wills_of(watcher)
+
+
 async def test_an_abandoned_connect_does_not_take_over_later(cluster):
     front, watcher = await cluster.add(), await watching(cluster)
     await cluster.client("", front)
