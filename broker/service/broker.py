@@ -368,12 +368,21 @@ class Broker:
             opening = with_group_order(opening, opened.policies)
         if use.error is not None:
             raise use.error
-        return await self._reauthorizer.during(
-            principal,
-            CONSUME,
-            Resource.of(name, opening.subscription),
-            opened.pulls.receive(replace(opening, host=principal.host), request),
-        )
+        results: list[PullResult] = []
+
+        async def pull() -> None:
+            results.append(
+                await opened.pulls.receive(replace(opening, host=principal.host), request)
+            )
+
+        resource = Resource.of(name, opening.subscription)
+        try:
+            await self._reauthorizer.during(principal, CONSUME, resource, pull())
+        except BaseException:
+            for result in results:  # the pull is a task of its own, and may have just completed
+                result.undelivered()
+            raise
+        return results[0]
 
     async def settle(self, principal: Principal, topic: str, settlement: Settlement) -> None:
         """Acknowledge or release messages that `receive` returned, or extend their leases."""

@@ -91,6 +91,8 @@ class GroupMembers:
         self._check_room(request.filter)
         if wanted.hold_failed_keys != current.hold_failed_keys:
             for member in [*self.filters]:
+                if self.is_mixed:  # the first to return must not skip the messages of the others
+                    subscription.expected.expect()
                 subscription.disconnect(member, ConnectionFailed("the group's order has changed"))
         if not subscription.in_use:
             return wanted

@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from broker.api.requests import OpenConsumer, Principal, PullRequest, SubscriptionKind
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import ConsumerType, DeadLetterPolicy
 from metadata.brokers import ROCKETMQ
@@ -175,6 +176,31 @@ async def test_a_long_poll_ends_before_its_deadline_or_with_a_message_of_any_par
         polling = asyncio.create_task(raw.receive("p", wait_ms=50_000))
         await raw.send("p", key.encode(), message_group=key)
         assert bodies(await polling) == [key.encode()]
+
+
+async def test_a_pull_that_is_cancelled_as_it_completes_leases_nothing(nodes, raw, monkeypatch):
+    broker = nodes[0].broker
+    pulls = broker.registry.get(TOPIC).pulls
+    principal = Principal("ipv4:127.0.0.1:1")
+    entry = broker.connections.add(ROCKETMQ, principal.address, None, is_encrypted=False)
+    broker.connections.admit(entry, principal, "")
+    await raw.send("t", b"a")
+
+    async def receive_and_cancel(*arguments):
+        monkeypatch.undo()
+        result = await pulls.receive(*arguments)
+        asyncio.get_running_loop().call_soon(call.cancel)
+        return result
+
+    monkeypatch.setattr(pulls, "receive", receive_and_cancel)
+    opening = OpenConsumer(TOPIC, "other", SubscriptionKind.SHARED, consumer_name="c")
+    pull = PullRequest(1, 0, 30.0, 3_600.0)
+    call = asyncio.create_task(broker.receive(replace(principal, connection=entry), opening, pull))
+    await asyncio.wait([call])
+    broker.connections.remove(entry)
+
+    assert call.cancelled()
+    assert attempts(await raw.receive("t", "other", wait_ms=5_000)) == [1]
 
 
 async def test_a_message_group_waits_for_its_leased_or_failed_message(nodes, raw):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.rocketmq import dead_letter_queues
+from magnetar.dead_letter import default_dead_letter_topic
+from magnetar.topic import TopicName
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies
 
 
@@ -14,8 +16,11 @@ def no_cache(monkeypatch):
 
 
 async def fail(raw, topic: str, group: str, body: bytes) -> None:
+    """Dead-letter a message, and wait until a consumer gets it under the topic's own name."""
     await raw.send(topic, body)
     await raw.give_up((await raw.take(topic, 1, group))[0], group)
+    dead = TopicName.parse(default_dead_letter_topic(topic, group)).local
+    assert bodies(await raw.take(dead, 1, "by-name")) == [body]
 
 
 async def test_it_has_the_dead_letters_of_all_topics_of_its_group_only(raw, at_owner, sdk):
@@ -24,7 +29,6 @@ async def test_it_has_the_dead_letters_of_all_topics_of_its_group_only(raw, at_o
         {"rocketmq_group_start": "repair:latest"}, namespace="public/default"
     )
     await fail(raw, "t", "eu-g", b"foreign")
-    await raw.take("t-eu-g-dead", 1, "by-name")
     for topic in ("u", "t-us", long):
         await fail(raw, topic, "g", topic.encode())
 
@@ -36,7 +40,6 @@ async def test_it_has_the_dead_letters_of_all_topics_of_its_group_only(raw, at_o
         assert (one.topic.name, source) == ("%DLQ%g", one.body.decode())
     assert not await raw.receive("%DLQ%g", "repair")
     assert bodies(await raw.take("%DLQ%eu-g", 1, "repair")) == [b"foreign"]
-    assert bodies(await raw.take("u-g-dead", 1, "by-name")) == [b"u"]
     await at_owner.change(letters[0], HOUR_MS, "repair")
     await at_owner.ack(*letters, group="repair")
     for topic in ("u-g-dead", "t-us-g-dead"):
@@ -50,6 +53,7 @@ async def test_a_dead_letter_that_fails_again_belongs_to_the_second_group(raw):
     [again] = await raw.take("%DLQ%g", 1, "repair", auto_renew=True, attempt_id="1")
 
     await raw.give_up(again, "repair")
+    await raw.take("t-g-dead-repair-dead", 1, "by-name")
 
     assert bodies([first, *await raw.take("%DLQ%repair")]) == [b"a", b"a"]
 

@@ -217,10 +217,13 @@ async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     assert (stats.tags, stats.backlog_messages) == ("n", 1)
 
 
-async def test_a_new_owner_skips_nothing_until_the_consumers_are_back(raw, at_owner, sdk):
+@pytest.mark.parametrize("moves", [True, False], ids=["move", "order"])
+async def test_nothing_is_skipped_until_disconnected_consumers_are_back(
+    raw, at_owner, sdk, set_policy, moves
+):
     await raw.receive("t", tags="o")
     await at_owner.receive("t", tags="n")
-    await sdk.admin.topics.unload("t")
+    await (sdk.admin.topics.unload("t") if moves else set_policy(ORDER, "none"))
     await send_tagged(raw, "t", "n1", "x1", "o1")
 
     assert bodies(await raw.take("t", tags="o", ack=True)) == [b"o1"]
