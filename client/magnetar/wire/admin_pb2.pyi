@@ -3747,7 +3747,7 @@ class LedgerSpace(_message.Message):
     HELD_BY_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     use: _builtins.str
-    """"messages", "state", "schedule", "compacted" or "deleted"."""
+    """"messages", "state", "schedule", "compacted", "owed" or "deleted"."""
     entries: _builtins.int
     """-1 means not counted."""
     size_bytes: _builtins.int
