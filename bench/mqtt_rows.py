@@ -13,8 +13,9 @@ import tempfile
 import time
 from base64 import b64encode
 from collections.abc import AsyncIterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import AsyncExitStack
+from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -203,27 +204,28 @@ def many_retained(outer: ProcessCluster, quick: bool) -> Figures:
         return in_loop(run(*started))
 
 
+def _read_retained(address: Address, readers: int) -> None:
+    async def read(site: int) -> None:
+        async with connected(address) as one:
+            await one.subscribe(f"+/{site}/meter/+/state")
+            assert all(message.retain for message in await one.receive(READ_EACH))
+
+    async def read_all() -> None:
+        await asyncio.gather(*map(read, range(readers)))
+
+    in_loop(read_all())
+
+
 def retained_reads(outer: ProcessCluster, quick: bool) -> Figures:
     """The latencies are those of another client's publishes with QoS 1, until all have read."""
     readers, payload = 10 if quick else READERS, secrets.token_bytes(100)
-
-    async def read_all(address: Address) -> None:
-        async def read(site: int) -> None:
-            async with connected(address) as one:
-                await one.subscribe(f"+/{site}/meter/+/state")
-                for _ in range(READ_EACH):
-                    assert (await one.peek()).retain
-                    await asyncio.sleep(0)
-
-        await asyncio.gather(*map(read, range(readers)))
 
     async def run(address: Address, pid: int) -> Figures:
         async with connected(address) as device:
             async for _ in _retain(device, readers * READ_EACH, payload):
                 pass
             began_s, before_s, latencies_s = time.monotonic(), processor_s(pid), []
-            # In a thread, so that the publishes do not wait in this process behind the readers.
-            reading = asyncio.create_task(asyncio.to_thread(asyncio.run, read_all(address)))
+            reading = asyncio.wrap_future(other_process.submit(_read_retained, address, readers))
             while not reading.done():
                 sent_s = time.monotonic()
                 assert not await device.publish("other", payload)
@@ -236,7 +238,11 @@ def retained_reads(outer: ProcessCluster, quick: bool) -> Figures:
                 "processor_us_per_message": round(1e6 * used_s / readers / READ_EACH),
             }
 
-    with one_broker(outer, "mqtt") as (_, address, pid):
+    with (
+        one_broker(outer, "mqtt") as (_, address, pid),
+        ProcessPoolExecutor(1, get_context("spawn")) as other_process,
+    ):
+        other_process.submit(_read_retained, address, 0).result()  # so that it has started
         return in_loop(run(address, pid))
 
 

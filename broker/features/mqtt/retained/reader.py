@@ -37,9 +37,13 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 
-STEPS_AT_ONCE: Final = 64
+STEPS_AT_ONCE: Final = 32
 """The steps of all reads in one iteration of the event loop. A message is one step."""
 SEARCH_STEPS: Final = 3
+RESUMES_IN_A_ROW: Final = 128
+"""How often one session alternates with all others. In equal turns, they would evict each other's
+entries from the cache before they have used them.
+"""
 TURN_STEPS: Final = 256
 """How many steps a session's reads take before its live messages, and the other way round."""
 
@@ -267,26 +271,35 @@ class RetainedReader:
         self, name: str, storage: RetainedStorage, resume: Callable[[MqttSession], None]
     ) -> NoReturn:
         """Read what the waiting sessions need, and call `resume` for one at a time."""
-        table = self._table
-        while True:
-            while not self._waiting:
-                await self._has_waiting.wait()
-            session, places = self._waiting.popitem(last=False)
+        waiting, table = self._waiting, self._table
+
+        async def serve(session: MqttSession) -> None:
+            places = waiting.pop(session)
             try:
-                contents = [await storage.fetch(one) for one in places]
+                table.pinned = await storage.fetch_all(places)
             except MagnetarError as error:
                 _log.warning("%s: MQTT clients wait for retained messages: %s", name, error)
-                self._waiting[session] = places
+                waiting[session] = places
                 await self._clock.sleep(RETRY_S)
-                continue
-            table.pinned = {x: y for x, y in zip(places, contents, strict=True) if y is not None}
+                return
             self._steps = 0
             resume(session)
-            if not self._steps and (more := self._waiting.get(session)):
+            if not self._steps and (more := waiting.get(session)):
                 # One step may need more than the cache holds, so the next try gets all at once.
-                self._waiting[session] = (*dict.fromkeys((*table.pinned, *more)),)
+                waiting[session] = (*dict.fromkeys((*table.pinned, *more)),)
             table.pinned = {}
             await yield_to_loop()
+
+        while True:
+            while not waiting:
+                await self._has_waiting.wait()
+            first = next(iter(waiting))
+            for _ in range(RESUMES_IN_A_ROW):
+                if first not in waiting:
+                    break
+                await serve(first)
+                if (other := next((one for one in waiting if one is not first), None)) is not None:
+                    await serve(other)
 
 
 def _stored(row: Row) -> Stored:

@@ -30,6 +30,7 @@ from broker.features.mqtt.retained.table import Place, Recent, index_bytes
 from broker.features.mqtt.store import MqttStore
 from broker.topic.log.holes import LOST
 from ledger.managed_log import ManagedLog
+from magnetar.concurrency.together import all_done
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from magnetar.ids import LedgerId
@@ -157,7 +158,17 @@ class RetainedStorage:
         table.is_loaded = True
         self._changed.wake()
 
-    async def fetch(self, place: Place) -> Page | bytes | None:
+    async def fetch_all(self, places: Iterable[Place]) -> dict[Place, Page | bytes]:
+        """Cache and return the entries whose runs still exist. Raises LedgerError."""
+        found: dict[Place, Page | bytes | None] = {x: self._table.cached(x) for x in places}
+
+        async def add(place: Place) -> None:
+            found[place] = await self._fetch(place)
+
+        await all_done([add(place) for place, one in found.items() if one is None])
+        return {place: one for place, one in found.items() if one is not None}
+
+    async def _fetch(self, place: Place) -> Page | bytes | None:
         """Cache and return an entry, or None if its run is gone. Raises LedgerError."""
         if (content := self._table.cached(place)) is not None or place.run not in self._table.runs:
             return content
@@ -261,7 +272,7 @@ class RetainedStorage:
 
     async def forget_lost(self) -> None:
         """Remove the lost runs from the topic. Raises LedgerFenced."""
-        if lost := {*self._lost}:
+        if lost := self._lost - {one.stored.ledger_id for one in self._merging}:
             await self._ledgers.change(lambda now: now.without(lost))
             for run in [one for one in self._table.runs if one.stored.ledger_id in lost]:
                 self._replace([run])
@@ -322,7 +333,7 @@ class RetainedStorage:
             for summary in [one for one in run.pages if 0 < one.expires_ms <= now_ms]:
                 await yield_to_loop()
                 await self._until_flushed()
-                if not isinstance(page := await self.fetch(Place(run, summary.entry, True)), Page):
+                if not isinstance(page := await self._fetch(Place(run, summary.entry, True)), Page):
                     break
                 slots = [(key, slot) for key, slot in page.slots() if slot.expires_ms]
                 for key, slot in slots:
