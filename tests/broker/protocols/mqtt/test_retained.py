@@ -78,6 +78,7 @@ async def cluster(empty_cluster):
     return await filled(empty_cluster)
 
 
+@pytest.mark.extended
 async def test_runs_are_merged_counted_and_deleted_with_their_topic(cluster):
     publisher, wanted = await cluster.client(), dict.fromkeys(NAMES, b"old")
     for turn in range(8):
@@ -102,10 +103,14 @@ async def test_runs_are_merged_counted_and_deleted_with_their_topic(cluster):
     assert await all_retained(cluster) == {}
 
 
-async def test_removing_all_messages_frees_their_ledgers(cluster):
+async def test_runs_count_against_the_tenant_until_their_messages_are_removed(cluster):
+    inventory = cluster.owner.broker.inventory
+    await eventually(lambda: inventory.stored_bytes("public") > 0)  # the log's ledger is open
+
     await retain(await cluster.client(), NAMES, b"")
 
     await eventually(lambda: not stored_of(cluster).ledgers)
+    await eventually(lambda: not inventory.stored_bytes("public"))
     await cluster.reload("abandon")
 
     assert await all_retained(cluster) == {}
@@ -228,6 +233,7 @@ async def test_readers_share_a_bounded_number_of_steps_per_iteration(cluster, mo
     assert max(counts) <= 15
 
 
+@pytest.mark.extended
 async def test_each_exact_subscription_of_a_hub_costs_one_lookup(empty_cluster, monkeypatch):
     await empty_cluster.add()
     hub, names, lookups = await empty_cluster.client(), [f"e/{n}" for n in range(500)], []
