@@ -577,8 +577,9 @@ class LedgerSpace:
 
     Attributes:
         ledger_id: The ledger's id.
-        use: `"messages"`, `"state"`, `"schedule"`, `"compacted"`, `"owed"` for the messages that MQTT
-            sessions need after their retention, or `"deleted"` while its deletion is pending.
+        use: `"messages"`, `"state"`, `"schedule"`, `"compacted"`, `"owed"` for the messages
+            that MQTT sessions need after their retention, or `"deleted"` while its deletion is
+            pending.
         entries: The number of entries, or -1 if they were not counted.
         size_bytes: The size of one copy. 0 if it is unknown.
         last_append_ms: The time of the last append, in milliseconds since the epoch. 0 if it is
