@@ -6,8 +6,10 @@ import asyncio
 from collections import deque
 from dataclasses import replace
 
+from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.mqtt.connection import MqttConnection
 from broker.service.context import BrokerContext
+from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
 from tests.sim.mqtt.history import MqttHistory
 from tests.sim.network import Side
@@ -38,13 +40,24 @@ class PausingTransport(Transport):
         self._arrived.append(data and bytes(data))
         self._read()
 
+    def note_lost(self) -> None:
+        self._history.lost_sockets.add(self._link.link)
+
     def _read(self) -> None:
         connection = self._connection
         while self._arrived and (connection.closed or not self._is_paused):
             data = self._arrived.popleft()
             if not (data or connection.closed):
-                self._history.lost_sockets.add(self._link.link)
+                self.note_lost()
             connection.data_received(data) if data else connection.connection_lost(None)
+
+
+class WatchedConnection(MqttConnection):
+    def end(self, error: MagnetarError) -> None:
+        """A CONNECT that its client has given up can still arrive, and take the next one over."""
+        if not self.closed and reason_of(error) is Reason.SESSION_TAKEN_OVER:
+            self._transport.note_lost()
+        super().end(error)
 
 
 class MqttBroker(LinkedBroker):
@@ -57,6 +70,6 @@ class MqttBroker(LinkedBroker):
         await self.network.listen(Address(self.name, MQTT_PORT), self._accept_device)
 
     def _accept_device(self, link: Side):
-        connection = MqttConnection(self.broker, set())
+        connection = WatchedConnection(self.broker, set())
         connection.connection_made(transport := PausingTransport(link, connection, self.world.mqtt))
         return transport.arrive, transport.arrive
