@@ -18,7 +18,7 @@ from magnetar.errors import InvalidFrame
 MAX_MESSAGES: Final = 32
 """The limit of one pull, because this filtering does not yield to the event loop."""
 RETURN_DELAY_MS: Final = 500
-"""How long a message waits before it is offered again. Later messages can pass meanwhile."""
+"""How long a waiting pull keeps the messages of others, so that later messages can reach it."""
 PAUSE_PER_MESSAGE_S: Final = 0.0005
 """A pull that found only the messages of others pauses, so that a backlog of them costs little."""
 RESERVE_S: Final = 1.0
@@ -33,6 +33,8 @@ class OwnFilter:
         self._consumer = consumer
         self._reserved: list[Delivery] = []
         self._timer: asyncio.TimerHandle | None = None
+        self._of_others: list[MessagePosition] = []
+        self._return_timer: asyncio.TimerHandle | None = None
 
     def change(self, wanted: MessageFilter | None) -> None:
         """Replace the filter. Raises ConsumerBusy."""
@@ -69,6 +71,13 @@ class OwnFilter:
         """Redeliver the reserved messages, without counting a failure."""
         self._consumer.give_back([delivered_position(one) for one in self.take_reserved()])
 
+    def return_others(self) -> None:
+        """Offer the messages of other members again. Call this at the end of each pull."""
+        if self._return_timer is not None:
+            self._return_timer.cancel()
+        positions, self._of_others, self._return_timer = self._of_others, [], None
+        self._consumer.give_back(positions)
+
     def take_own(self, deliveries: list[Delivery]) -> tuple[list[Delivery], int]:
         """Return the matching messages, and the number of those left to other members.
 
@@ -85,12 +94,14 @@ class OwnFilter:
             if mine:
                 kept.append(delivery if mine == mask else _part(delivery, mine))
             if theirs:
-                position = MessagePosition(*key, batch_mask=theirs)
-                consumer.negative([position], RETURN_DELAY_MS, counted=False)
+                self._of_others.append(MessagePosition(*key, batch_mask=theirs))
                 left += theirs.bit_count()
             if unwanted := mask & ~mine & ~theirs:
                 position = MessagePosition(*key, batch_mask=unwanted)
                 consumer.acknowledge([position], None, lambda _error: None)
+        if self._of_others and self._return_timer is None:
+            loop = asyncio.get_running_loop()
+            self._return_timer = loop.call_later(RETURN_DELAY_MS / 1000, self.return_others)
         return kept, left
 
 

@@ -149,6 +149,7 @@ class PullSession:
         consumer = self._attached()
         if self.own_filter is not None:
             self.own_filter.release()
+            self.own_filter.return_others()
         for key, leases in self._leases.items():
             consumer.give_back([position_of(key, lease.mask) for lease in leases])
         self.ended(AlreadyClosed("the pull session is closed; pull again to start a new one"))
@@ -217,7 +218,11 @@ class PullSession:
 
     async def _receive(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
         consumer = self._attached()
-        found = await self._collect_own(request, deadline_s)
+        try:
+            found = await self._collect_own(request, deadline_s)
+        finally:
+            if self.own_filter is not None:
+                self.own_filter.return_others()
         kept, rest = trim_to_bytes(found, request.max_bytes)
         kept, deferred = isolate_last_attempt(kept, consumer.max_deliveries)
         consumer.give_back([*rest, *deferred])

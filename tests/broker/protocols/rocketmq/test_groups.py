@@ -198,6 +198,18 @@ async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
         await asyncio.gather(*others, return_exceptions=True)
 
 
+async def test_a_consumer_gets_a_message_that_another_was_offered_just_before(
+    raw, at_owner, monkeypatch
+):
+    monkeypatch.setattr(own_filter, "RETURN_DELAY_MS", HOUR_MS)
+    await raw.receive("t", tags="o")
+    await at_owner.receive("t", tags="n")
+    await send_tagged(raw, "t", "o1", "n1")
+
+    assert bodies(await at_owner.take("t", tags="n")) == [b"n1"]
+    assert bodies(await raw.receive("t", tags="o", wait_ms=5_000)) == [b"o1"]
+
+
 async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     nodes, raw, at_owner, sdk
 ):
