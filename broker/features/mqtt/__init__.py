@@ -14,6 +14,7 @@ reasons.
 - `linked_connection`: what a client's broker keeps, to resume a connection at the next owner.
 - `coordinator`: connects the parts, and hands them off.
 - `clients`: connections, takeovers, wills and the expiry of sessions.
+- `publishes`: accepts or refuses messages, and knows the packet ids of those with QoS 2.
 - `subscribing`: subscriptions, shared ones included.
 - `system_topics`: the figures in `$SYS`. `reserved_topics` keeps clients from publishing there.
 - `intake`: stores published messages in batches.

@@ -1,4 +1,4 @@
-"""The life of each client id: its connections, its publishes, its will and its session's expiry.
+"""The life of each client id: its connections, its will and its session's expiry.
 
 A client's requests take effect in their order, and after its earlier publishes were routed (T5).
 A session is suspended while its client may be connected elsewhere, or about to return (T7).
@@ -10,28 +10,20 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.delivery import Delivery
-from broker.features.mqtt.events_pb2 import Connect, Event, Message
+from broker.features.mqtt.events_pb2 import Connect, Event
 from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal, RemoteConnection
+from broker.features.mqtt.publishes import Publishes
 from broker.features.mqtt.reasons import Reason, reason_of
-from broker.features.mqtt.records import Attached, Opened, Received
-from broker.features.mqtt.reserved_topics import (
-    asks_for_delay,
-    delay_refusal,
-    is_reserved,
-    reserved_refusal,
-)
-from broker.features.mqtt.retained.limit import RetainedLimit
+from broker.features.mqtt.records import Attached, Opened
 from broker.features.mqtt.store import MqttSession, MqttStore
 from broker.features.mqtt.subscribing import Subscribing
-from broker.topic.on_done import OnDone
 from magnetar.abridge import quoted
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
@@ -40,16 +32,6 @@ from metadata.levels import MQTT_FLEETS
 TAKEOVER_TIMEOUT_S: Final = 3.0
 
 _log = logging.getLogger(__name__)
-
-
-@dataclass(slots=True)
-class _Busy:
-    """A client id with messages that are not routed yet. Credit bounds what waits for them."""
-
-    messages: int = 0
-    repeats: dict[int, list[OnDone]] = field(default_factory=dict)
-    """The packet ids of those with QoS 2, each with the responses to its repeats."""
-    waiting: deque[tuple[RemoteConnection, Event]] = field(default_factory=deque)
 
 
 class Clients:
@@ -77,11 +59,11 @@ class Clients:
         self._intake = intake
         self._commit = commit
         self.subscribing = Subscribing(store, context, journal, delivery)
-        self._busy: dict[str, _Busy] = {}
+        self._publishes = Publishes(store, context, journal, intake, self.handle)
+        self._busy = self._publishes.busy
         self._timers: dict[MqttSession, asyncio.TimerHandle] = {}
         self._successors: dict[MqttSession, list[tuple[RemoteConnection, Event]]] = {}
         """The CONNECTs that wait for the end of a session's earlier connection."""
-        self._retained_limit = RetainedLimit(store.retained, context)
 
     @property
     def has_deadlines(self) -> bool:
@@ -116,7 +98,7 @@ class Clients:
         elif session is not None and kind in (Event.PUBACK, Event.PUBREC, Event.PUBCOMP):
             self._delivery.acknowledge(connection, session, event)
         elif session is not None and kind == Event.PUBREL:
-            self._complete(connection, session, event)
+            self._publishes.release(connection, session, event)
         elif session is not None and kind == Event.CREDIT:
             connection.unread_bytes -= event.credit_bytes
             self._delivery.wake(session)
@@ -128,7 +110,7 @@ class Clients:
             if not connection.has_ended:
                 (self._connect if kind == Event.CONNECT else self._resume)(connection, event)
         elif kind == Event.PUBLISH:
-            self._publish(connection, session, event)
+            self._publishes.publish(connection, session, event)
         elif kind == Event.DISCONNECT:
             self._disconnect(session, event)
             self._confirm(connection, event)
@@ -329,12 +311,7 @@ class Clients:
             loop = asyncio.get_running_loop()
             self._timers[session] = loop.call_later(left_ms / 1000, self._on_timer, session)
         elif opened.will:
-            will = Message.FromString(opened.will)
-            will.is_will = True
-            if (refusal := self._retained_limit.refusal(will)) is not None:
-                client_id, will.retain = quoted(opened.client_id), False
-                _log.warning("the will of MQTT client %s is not retained: %s", client_id, refusal)
-            self._store_message(session, will, partial(self._will_stored, session))
+            self._publishes.publish_will(session, partial(self._will_stored, session))
         else:
             self._counters.expired_sessions += session.is_persistent
             self._store.traffic.expired_sessions += session.is_persistent
@@ -351,100 +328,3 @@ class Clients:
         if session.opened.will:
             self._journal.change(session.opened._replace(will=b""))
         self._check_deadlines(session)
-
-    # --- publishing
-
-    def _publish(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
-        message = event.message
-        respond = partial(self._published, connection, session, event)
-        if message.qos == 2:
-            busy = self._busy.get(connection.client_id)
-            if busy is not None and event.packet_id in busy.repeats:
-                busy.repeats[event.packet_id].append(respond)
-                return
-            if event.packet_id in session.received:
-                respond(None)
-                return
-            message.packet_id = event.packet_id
-        traffic, topic = self._store.traffic, message.topic
-        traffic.received += 1
-        traffic.received_bytes += len(message.payload)
-        refusal = self._name_refusal(topic) if topic[0] == "$" else None
-        refusal = refusal or self._intake.add_producer(connection)
-        if refusal is None and message.retain:
-            refusal = self._retained_limit.refusal(message)
-            if refusal is not None and not message.qos:  # no client repeats it, so it goes out live
-                self._counters.refused_messages += 1
-                message.retain = False
-                self._store_message(session, message, lambda error: respond(error or refusal))
-                return
-        if refusal is not None:
-            self._counters.refused_messages += 1
-            respond(refusal)
-        else:
-            self._store_message(session, message, respond)
-
-    def _name_refusal(self, topic: str) -> MagnetarError | None:
-        if asks_for_delay(topic) and not self._store.subscribers.filters_for(topic):
-            return delay_refusal(topic)
-        return reserved_refusal(topic) if is_reserved(topic) else None
-
-    def _store_message(self, session: MqttSession, message: Message, on_done: OnDone) -> None:
-        client_id, message.session = session.opened.client_id, session.id
-        if (busy := self._busy.get(client_id)) is None:
-            busy = self._busy[client_id] = _Busy()
-        busy.messages += 1
-        if message.packet_id:
-            busy.repeats[message.packet_id] = []
-        if added_bytes := self._retained_limit.growth_bytes(message):
-            self._retained_limit.reserve(message.topic, added_bytes)
-
-        def routed(error: MagnetarError | None) -> None:
-            if added_bytes:
-                self._retained_limit.reserve(message.topic, -added_bytes)
-            self._counters.refused_messages += error is not None
-            busy.messages -= 1
-            on_done(error)
-            for respond in busy.repeats.pop(message.packet_id, ()):
-                respond(error)
-            if not busy.messages:
-                del self._busy[client_id]
-                for waiting in busy.waiting:
-                    self.handle(*waiting)
-
-        self._intake.add(message, routed)
-
-    def _published(
-        self,
-        connection: RemoteConnection,
-        session: MqttSession,
-        event: Event,
-        error: MagnetarError | None,
-    ) -> None:
-        kind = Event.PUBREC if event.message.qos == 2 else Event.PUBACK
-        fields = {
-            "kind": kind,
-            "packet_id": event.packet_id,
-            "request": event.request,
-            "credit_bytes": event.credit_bytes,
-        }
-        if error is None or (kind == Event.PUBREC and event.packet_id in session.received):
-            self._journal.send_at_once(connection, **fields)
-        else:
-            reason, problem = reason_of(error), str(error)
-            self._journal.send_at_once(connection, **fields, reason=reason, problem=problem)
-
-    def _complete(self, connection: RemoteConnection, session: MqttSession, event: Event) -> None:
-        packet_id = event.packet_id
-        reason = Reason.SUCCESS if event.is_duplicate else Reason.PACKET_ID_NOT_FOUND
-        if packet_id in session.received:
-            reason = Reason.SUCCESS
-            self._journal.change(Received(session.id, packet_id, False), session.is_durable)
-        self._journal.send(
-            connection,
-            kind=Event.PUBCOMP,
-            packet_id=packet_id,
-            reason=reason,
-            request=event.request,
-            credit_bytes=event.credit_bytes,
-        )
