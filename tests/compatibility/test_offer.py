@@ -48,8 +48,8 @@ MADE_BY_THE_SDK = (
     "Transaction",
 )
 """Nobody else calls their constructors."""
-RAISED_DEFAULTS = {"kafka.max_request_bytes": 32 << 20}
-"""Limits whose defaults now refuse less. This one must hold the largest message."""
+RAISED_DEFAULTS = {"kafka.max_request_bytes": 32 << 20, "mqtt.max_subscriptions": 10_000}
+"""Limits whose defaults now refuse less."""
 
 
 MODULES_OF_0_1 = [

@@ -101,6 +101,13 @@ MQTT_CHANGES = [
     mqtt.Ended(1),
     mqtt.Retained("a", 8, b"message", 2**41),
 ]
+MQTT_CONNECTIONS = [
+    mqtt.Attached(1, 2**63, 300, True, 7),
+    mqtt.Numbered(1, 65_535, 2**40),
+    mqtt.QueueCleared(1),
+    mqtt.KeptQueued(1, 2**40, 0, True, b"\0\0\1,", False, 7),
+    mqtt.HandedOff(),
+]
 MQTT_BACKLOGS = [
     mqtt.Skipping(1, 2**40),
     mqtt.TakenBack(1, 7, 65_535),
@@ -136,6 +143,7 @@ RECORDS: dict[str, StateRecord] = {
     "queue_set": QueueSet(QUEUE, owns_topic=True, has_delivered=True),
     "mqtt_changed": mqtt.records_of(2**40, MQTT_CHANGES)[0],
     "mqtt_backlogs": mqtt.records_of(2**40, MQTT_BACKLOGS)[0],
+    "mqtt_connections": mqtt.records_of(2**40, MQTT_CONNECTIONS)[0],
     "mqtt_reads": mqtt.records_of(2**40, MQTT_READS)[0],
     "queue_unset": QueueSet(None),
     "transaction_joined": transactions.TransactionJoined(INFO),
@@ -332,6 +340,11 @@ def test_damaged_records_are_refused(name: str) -> None:
     ):
         with pytest.raises(CorruptRecord):
             decode(damaged)
+
+
+def test_changes_of_mqtt_connections_keep_their_types() -> None:
+    decoded = mqtt.changes_in(RECORDS["mqtt_connections"].data)
+    assert [*map(repr, decoded)] == [*map(repr, MQTT_CONNECTIONS)]
 
 
 def test_changes_of_mqtt_backlogs_keep_their_types() -> None:
