@@ -74,7 +74,8 @@ class Session:
         for peer in self.peers.values():
             matches = [options for one, options in peer.filters.items() if covers(one, topic)]
             if len(matches) > 1:
-                peer.notes.add("overlap")
+                is_plain = peer.is_online and peer.online.version == packets.V5
+                peer.notes.add("overlap" if is_plain else "overlap while offline or in MQTT 3")
             if any(not min(qos, options & 3) for options in matches):
                 peer.note_if_full("QoS 0 to a full client")
             if retain and any(x.is_retained and x.topic == topic for x in peer.held.values()):
@@ -153,6 +154,8 @@ class Session:
                 peer.notes.add("large message and a Receive Maximum")
             if peer.is_full:
                 peer.notes |= peer.notes_if_full
+                if "overlap" in peer.notes:
+                    peer.notes.add("overlap at a full client")
             group, _, member = name.partition(".")
             own = seen.setdefault(group, {})
             for kind, values in (peer.events | {NOTES: peer.notes}).items():

@@ -32,7 +32,7 @@ def _some_properties(chance: Chance) -> dict[str, Any]:
 
 
 def _some_will(chance: Chance, has_expiry: bool) -> dict[str, Any]:
-    will = {"topic": chance.topic(), "payload": chance.payloads(1)[0], "qos": chance.qos()}
+    will = {"topic": chance.topic(), "payload": f"{chance.payloads(1)[0]}w", "qos": chance.qos()}
     delay = chance.some_of(0.4 * (has_expiry or chance.has_any_wills), will_delay=chance.time_s())
     return (
         will
