@@ -27,6 +27,8 @@ class MqttClient(Protocol):
 
 
 class State(Enum):
+    """Where a connection stands with the owner of its topic."""
+
     CONNECTING = auto()
     """CONNECT has no response yet."""
     OPEN = auto()

@@ -215,7 +215,10 @@ class MqttTraffic:
 
 
 class MqttStore:
-    """It also holds the messages that are never written; see `MqttSession.keeps`."""
+    """The sessions and retained messages of one topic.
+
+    It also holds the messages that are never written; see `MqttSession.keeps`.
+    """
 
     def __init__(self, routed_ordinal: int = 0, retained: RetainedLedgers = NO_RETAINED) -> None:
         self.routed_ordinal = self.durable_ordinal = routed_ordinal

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from typing import Final
 
@@ -15,11 +16,16 @@ from broker.features.mqtt.records import Ended, Opened, Queued, Subscribed, Unsu
 from broker.features.mqtt.retained.limit import uses_runs
 from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
 from broker.features.mqtt.system_topics import SystemTopics
+from magnetar.abridge import quoted
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share
+from magnetar.runtime.log_throttle import LogThrottle
 
 ALWAYS: Final = 0
 IF_NEW: Final = 1
 """Values of the option that says when retained messages are sent."""
+_QUEUES_FULL: Final = "too many messages are queued (setting mqtt.queued_per_topic)"
+
+_log = logging.getLogger(__name__)
 
 
 class Subscribing:
@@ -33,6 +39,7 @@ class Subscribing:
         self._context = context
         self._journal = journal
         self._delivery = delivery
+        self._refusals = LogThrottle()
         self.system_topics = SystemTopics(store, context, journal, delivery)
 
     def handle(self, connection: RemoteConnection, session: MqttSession, request: Event) -> None:
@@ -72,18 +79,15 @@ class Subscribing:
         )
         if reads and not uses_runs(store.retained, self._context):
             if len(session.queue) > limits.queued_per_topic:  # before the search, which is costly
-                return Reason.QUOTA_EXCEEDED
+                return self._refuse(session, name, _QUEUES_FULL)
             reads, retained = (
                 False,
                 self._delivery.reader.copies(session, name, wanted.qos, identifiers),
             )
-        if (
-            (known is None and len(session.subscriptions) >= limits.max_subscriptions)
-            or (is_new_group and len(store.sessions) >= limits.max_sessions)
-            or self._delivery.consumer_refusal(session) is not None
-            or (retained and store.queued_messages > 2 * limits.queued_per_topic)
-        ):
-            return Reason.QUOTA_EXCEEDED
+        if retained and store.queued_messages > 2 * limits.queued_per_topic:
+            return self._refuse(session, name, _QUEUES_FULL)
+        if problem := self._exceeded_limit(session, known is None, is_new_group):
+            return self._refuse(session, name, problem)
         first = known.first_ordinal if known else store.routed_ordinal
         if is_new_group:
             self._journal.change(
@@ -99,6 +103,28 @@ class Subscribing:
         for copy in retained:
             self._delivery.queue(session, copy)
         return wanted.qos
+
+    def _exceeded_limit(self, session: MqttSession, is_new: bool, is_new_group: bool) -> str:
+        """Describe the limit that a subscription would exceed, or return ""."""
+        limits = self._limits
+        if is_new and len(session.subscriptions) >= limits.max_subscriptions:
+            return (
+                f"limit of subscriptions reached ({limits.max_subscriptions:,} per session; setting"
+                " mqtt.max_subscriptions); use wildcards"
+            )
+        if is_new_group and len(self._store.sessions) >= limits.max_sessions:
+            return (
+                f"limit of sessions and shared subscriptions reached ({limits.max_sessions:,} per"
+                " topic; setting mqtt.max_sessions); use another topic"
+            )
+        return str(self._delivery.consumer_refusal(session) or "")
+
+    def _refuse(self, session: MqttSession, topic_filter: str, problem: str) -> int:
+        """Log the problem, because SUBACK has only a code, and return that code."""
+        if self._refusals.should_log(problem):
+            client_id, name = quoted(session.opened.client_id), quoted(topic_filter)
+            _log.warning("MQTT client %s cannot subscribe to %s: %s", client_id, name, problem)
+        return Reason.QUOTA_EXCEEDED
 
     def _remove(self, session: MqttSession, wanted: Filter) -> int:
         if wanted.filter not in session.subscriptions:
@@ -119,7 +145,9 @@ class Subscribing:
         sent = [one for one in session.in_flight.values() if one and one.qos == 1]
         for queued in (*sent, *session.queue):
             if (group := self._store.sessions.get(queued.group)) is not None and group.share:
-                self._delivery.queue(group, Queued(group.id, queued.ordinal, queued.qos))
+                self._delivery.queue(
+                    group, Queued(group.id, queued.ordinal, queued.qos, queued.retain)
+                )
         self._journal.change(Ended(session.id))
         for one in filters:
             self.end_if_unused(one)

@@ -73,6 +73,9 @@ class MqttConnection(asyncio.Protocol):
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
         self._is_login_slow = False
+        self._aliased_bytes = 0
+        """What topic aliases have added to the packets of the last call of `_handle_packets`."""
+        self._next_turn: asyncio.Handle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the time limit for the login."""
@@ -157,8 +160,14 @@ class MqttConnection(asyncio.Protocol):
     def _is_new(self) -> bool:
         return not (self._received or self._is_accepted or self._logging_in)
 
+    @property
+    def _has_postponed(self) -> bool:
+        """Whether packets wait, because a few bytes with an alias can stand for a long topic."""
+        return self._aliased_bytes >= MAX_PENDING_BYTES
+
     def _handle_packets(self) -> None:
         received, at = self._received, 0
+        self._aliased_bytes, self._next_turn = 0, None
         try:
             while not (self.closed or self._logging_in) and (found := varint_at(received, at + 1)):
                 end = found[1] + found[0]
@@ -167,14 +176,15 @@ class MqttConnection(asyncio.Protocol):
                         Reason.PACKET_TOO_LARGE,
                         f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
                     )
-                if end > len(received):
+                if end > len(received) or self._has_postponed:
                     break
                 self._handle(received[at], bytes(received[found[1] : end]))
                 at = end
         except MagnetarError as error:
             self.end(error)
         del received[:at]
-        if self._websocket is not None and self._websocket.is_closed and not self._logging_in:
+        is_waiting = self._logging_in or self._has_postponed
+        if self._websocket is not None and self._websocket.is_closed and not is_waiting:
             self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
         self.resume()
 
@@ -185,6 +195,9 @@ class MqttConnection(asyncio.Protocol):
             or self._pending_bytes >= MAX_PENDING_BYTES
             or (self._link is not None and not self._link.has_room(self))
         )
+        if self._has_postponed and not must_wait:
+            self._next_turn = self._next_turn or self._loop.call_soon(self._handle_packets)
+            must_wait = True
         if must_wait != self._is_read_paused and not self.closed:
             self._is_read_paused, self._heard_s = must_wait, self._loop.time()
             self._transport.pause_reading() if must_wait else self._transport.resume_reading()
@@ -212,6 +225,8 @@ class MqttConnection(asyncio.Protocol):
             self._ping_timer = self._loop.call_later(SLOW_LOGIN_S, self._watch_for_end)
             return
         event = self._codec.decode(first_byte, body)
+        aliased_bytes = self._codec.aliased_bytes
+        self._aliased_bytes += aliased_bytes
         if (kind := event.kind) == Event.PINGREQ:
             self._send(Event(kind=Event.PINGRESP))
         elif kind == Event.DISCONNECT:
@@ -226,7 +241,7 @@ class MqttConnection(asyncio.Protocol):
                 if not all(one.reason for one in event.filters):
                     self._use(CONSUME)
             if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
-                event.credit_bytes = len(body) + REQUEST_OVERHEAD_BYTES
+                event.credit_bytes = len(body) + aliased_bytes + REQUEST_OVERHEAD_BYTES
                 self._pending_bytes += event.credit_bytes
             self._link.submit(self._number, event)
 

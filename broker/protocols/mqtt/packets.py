@@ -97,6 +97,7 @@ class Codec:
         "_has_expiry",
         "_is_bridge",
         "_limits",
+        "aliased_bytes",
         "max_packet_bytes",
         "version",
         "wants_problems",
@@ -109,6 +110,8 @@ class Codec:
         """By packet id, what `add_shared_filters` has returned for a request without a response."""
         self._client_aliases: ClientAliases | None = None
         self._broker_aliases: BrokerAliases | None = None
+        self.aliased_bytes = 0
+        """The size of the topic that the last decoded packet has named only by its alias."""
         self.version = 4
         self.max_packet_bytes = MAX_PACKET_BYTES
         """The largest packet that the client accepts."""
@@ -159,6 +162,7 @@ class Codec:
 
     def decode(self, first_byte: int, body: bytes) -> Event:
         """Decode any packet after CONNECT."""
+        self.aliased_bytes = 0
         if first_byte == _PUBACK and len(body) == 2 and (packet_id := int.from_bytes(body)):
             return Event(kind=Event.PUBACK, packet_id=packet_id)
         kind, flags, data = first_byte >> 4, first_byte & 15, Reader(body)
@@ -204,7 +208,8 @@ class Codec:
         if Property.TOPIC_ALIAS in properties:
             if self._client_aliases is None:
                 self._client_aliases = ClientAliases(self._limits.max_topic_aliases)
-            topic = self._client_aliases.resolve(properties[Property.TOPIC_ALIAS], topic)
+            resolved = self._client_aliases.resolve(properties[Property.TOPIC_ALIAS], topic)
+            topic, self.aliased_bytes = resolved, 0 if topic else len(resolved.encode())
         _fill(event.message, topic, qos, bool(flags & 1), properties)
         event.message.payload = data.rest()
         return event

@@ -7,10 +7,13 @@ import pytest
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.feature import Mqtt
+from broker.features.mqtt.linked_connection import LinkedConnection
 from broker.protocols.mqtt.aliases import MAX_ALIASED_CHARACTERS
+from broker.protocols.mqtt.connection import MAX_PENDING_BYTES
 from broker.protocols.mqtt.fields import Reader, binary
 from broker.protocols.mqtt.packets import MAX_FILTERS, Codec
 from broker.settings import MqttLimits
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, read_properties
 
 
@@ -89,6 +92,36 @@ async def test_aliases_last_as_long_as_their_connection(cluster):
     for topic, alias, reason in [("a", 0, 0x94), ("a", 11, 0x94), ("", 10, 0x82)]:
         (writer := await cluster.client()).start_publishing(topic, b"", topic_alias=alias)
         assert await writer.closed() == reason
+
+
+async def test_an_alias_counts_with_the_size_of_its_topic(cluster, monkeypatch):
+    writer, topic, sizes = await cluster.client(), "x" * 60_000, []
+    await writer.publish(topic, b"", topic_alias=1)
+    submit = LinkedConnection.submit
+
+    def measured(connection, event):
+        sizes.append(sum(one.ByteSize() for one in connection._requests.values()))
+        return submit(connection, event)
+
+    monkeypatch.setattr(LinkedConnection, "submit", measured)
+    for _ in range(60):
+        writer.start_publishing("", b"", qos=0, topic_alias=1)
+    await writer.disconnect()
+
+    await eventually(lambda: cluster.topic.log.end_ordinal, 61)
+    assert max(sizes) <= 2 * MAX_PENDING_BYTES + len(topic)
+
+
+async def test_the_log_names_the_limit_that_refuses_a_subscription(empty_cluster, caplog):
+    await empty_cluster.add(mqtt=MqttLimits(max_subscriptions=1, max_sessions=2))
+    hub, worker = await empty_cluster.client("hub", version=4), await empty_cluster.client("worker")
+
+    assert await hub.subscribe("a", "b", "c") == [1, 0x80, 0x80]
+    assert await worker.subscribe("$share/g/a") == [0x97]
+
+    first, second = (one for one in caplog.messages if "cannot subscribe" in one)
+    assert "'hub'" in first and "mqtt.max_subscriptions" in first
+    assert "'worker'" in second and "mqtt.max_sessions" in second
 
 
 def test_a_new_topic_takes_the_least_recently_used_alias():

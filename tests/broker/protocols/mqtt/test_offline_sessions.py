@@ -83,3 +83,15 @@ async def test_messages_stay_with_an_offline_member_until_another_one_connects(c
     await second.subscribe("$share/g/jobs")
 
     assert await second.payloads(2) == [b"1", b"2"]
+
+
+async def test_a_shared_message_keeps_its_retain_flag_when_its_member_ends(cluster):
+    members = [await cluster.client(name) for name in ("leaving", "staying")]
+    for one in members:
+        await one.subscribe("$share/g/state", options=8)
+    await members[1].publish("state", b"on", retain=True)
+    assert (await members[0].peek()).retain
+
+    await members[0].disconnect()
+
+    assert [(one.payload, one.retain) for one in await members[1].receive()] == [(b"on", True)]
