@@ -51,18 +51,31 @@ def start_of(policy: str, group: str) -> Start:
     return _start(_value_for(policy, group) or "earliest")
 
 
+@lru_cache(MAX_CACHED)
 def check_group_policy(name: str, policy: str) -> None:
-    """Raise InvalidArgument if the policy has a value per group, and one of them is invalid."""
-    if (parse := _PARSERS.get(name)) is not None:
-        for _, value in _entries(policy):
-            parse(value)
+    """Raise InvalidArgument if the policy has a value per group, and an entry cannot apply."""
+    if (parse := _PARSERS.get(name)) is None:
+        return
+    patterns: list[str] = []
+    for pattern, value in _entries(policy):
+        parse(value)
+        if not pattern:
+            raise InvalidArgument(
+                f"the entry for {quoted(value)} names no group; write GROUP:VALUE"
+            )
+        if wider := next((one for one in patterns if fnmatchcase(pattern, one)), None):
+            raise InvalidArgument(
+                f"the entry for {quoted(pattern)} would have no effect after that for"
+                f" {quoted(wider)}; put it first, or remove it"
+            )
+        patterns.append(pattern)
 
 
 def _entries(policy: str) -> list[tuple[str, str]]:
     found = []
     for entry in filter(None, map(str.strip, policy.split(","))):
         pattern, colon, value = entry.partition(":")
-        has_pattern = colon and _time_ms(entry) is None
+        has_pattern = colon and _time(entry) is None
         found.append((pattern.strip(), value.strip()) if has_pattern else ("*", entry))
     return found
 
@@ -82,18 +95,17 @@ def _order(value: str) -> Order:
 def _start(value: str) -> Start:
     if value.lower() in ("earliest", "latest"):
         return Start(value.lower() == "latest")
-    if (time_ms := _time_ms(value)) is None:
+    if (time := _time(value)) is None or time.tzinfo is None:
         raise InvalidArgument(
             f"unknown start {quoted(value)}; write GROUP:earliest, GROUP:latest, or a time with its"
             " zone, such as GROUP:2026-01-31T09:30Z"
         )
-    return Start(False, max(time_ms, 0))
+    return Start(False, max(round(time.timestamp() * 1000), 0))
 
 
-def _time_ms(text: str) -> int | None:
+def _time(text: str) -> datetime | None:
     with suppress(ValueError):
-        if (time := datetime.fromisoformat(text)).tzinfo is not None:
-            return round(time.timestamp() * 1000)
+        return datetime.fromisoformat(text)
     return None
 
 

@@ -58,6 +58,21 @@ def test_the_first_matching_entry_of_a_policy_applies():
             TopicPolicies(**wrong)
 
 
+@pytest.mark.parametrize(
+    ("policy", "value", "error"),
+    [
+        (ORDER, "none,a:fifo", "'a' would have no effect after that for '\\*'"),
+        (ORDER, "pay-*:key,pay-eu*:fifo", "'pay-eu\\*' would have no effect"),
+        (START, "a:latest,a:earliest", "'a' would have no effect"),
+        (ORDER, ":fifo", "names no group"),
+        (START, "2026-01-31T09:30", "unknown start '2026-01-31T09:30'"),
+    ],
+)
+def test_an_entry_that_cannot_apply_is_refused(policy, value, error):
+    with pytest.raises(InvalidArgument, match=error):
+        TopicPolicies(**{policy: value})
+
+
 async def test_the_order_of_a_group_changes_while_it_consumes(
     nodes, raw, at_owner, sdk, set_policy
 ):
