@@ -52,6 +52,7 @@ def to_exchange(message: MqttMessage, append_time_ms: int, ttl_ms: int) -> Messa
     known, texts = _decode_properties(message.properties), message.user_properties
     pairs = [*zip(texts[::2], texts[1::2], strict=True)]
     headers: Table = {name: text for name, text in reversed(pairs) if _is_short(name.encode())}
+    headers.pop(WHOLE_TOPIC_HEADER, None)  # or a client could name a topic that it may not use
     fields: Fields = {Property.DELIVERY_MODE: b"\2" if message.qos else b"\1"}
     content_type = known.get(_CONTENT_TYPE)
     if content_type is not None and content_type.isascii() and _is_short(content_type):

@@ -67,6 +67,11 @@ class MqttExchange(TopicFeature):
         return log.messages_between(ordinal, log.end_ordinal)
 
     @property
+    def problem(self) -> str:
+        """Why messages cannot be forwarded now, or ""."""
+        return "" if self._forwarder is None else self._forwarder.problem
+
+    @property
     def in_use(self) -> bool:
         return bool(self.sessions or self._waiting_messages)
 

@@ -20,6 +20,7 @@ from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.values import MQTT_SESSIONS
 from broker.topic.fetching.fetcher import Fetched
 from broker.topic.topic import Topic
+from magnetar.abridge import quoted
 from magnetar.entry import parse_prefix
 from magnetar.errors import (
     ConnectionFailed,
@@ -75,6 +76,12 @@ class Forwarder:
         self._is_paused = False
         self._task = asyncio.create_task(self._run(), name="MQTT forwarding")
         self._task.add_done_callback(self._ended)
+
+    @property
+    def problem(self) -> str:
+        """Why messages cannot be forwarded now, or ""."""
+        problem, queue = self._backlogs.problem or "", self._backlogs.refusing_queue
+        return problem if queue is None else f"queue {quoted(queue)} refuses them: {problem}"
 
     def wake(self) -> None:
         """Read on, because the log has new messages."""

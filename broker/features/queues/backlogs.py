@@ -24,6 +24,7 @@ ROUND_BYTES: Final = 1 << 20
 MAX_WAITING_BYTES: Final = 16 << 20
 """With this much in the backlogs, no more messages are routed."""
 RETRY_S: Final = 1.0
+_NO_ROOM: Final = (BacklogQuotaExceeded, MessageTooLarge)
 
 Result = TypeVar("Result")
 
@@ -70,6 +71,12 @@ class QueueBacklogs:
         """The error for which copies are waiting, or None."""
         return next(iter(self._problems.values()), None)
 
+    @property
+    def refusing_queue(self) -> str | None:
+        """The name of the queue from which `problem` has come, if any."""
+        target = next(iter(self._problems), None)
+        return None if target is None else target.queue.name
+
     def close(self) -> None:
         """Stop sending. No callback is called any more."""
         for backlog in self._backlogs.values():
@@ -94,7 +101,7 @@ class QueueBacklogs:
     def add(
         self, queue: Queue, message: Message, on_stored: Callable[[], None], may_drop: bool = False
     ) -> None:
-        """Queue a copy. If it `may_drop`, the refusal of a full queue counts as stored."""
+        """Queue a copy. If it `may_drop`, it counts as stored when the queue has no room."""
         self._waiting_bytes += message.size_bytes
         self._backlog(_Target(queue)).append(_Copy(message, on_stored, may_drop))
 
@@ -115,7 +122,7 @@ class QueueBacklogs:
             errors = await asyncio.gather(*(future_of(partial(append, x.message)) for x in sent))
             refused, refusal = [], None
             for copy, error in zip(sent, errors, strict=True):
-                if error is None or (copy.may_drop and isinstance(error, BacklogQuotaExceeded)):
+                if error is None or (copy.may_drop and isinstance(error, _NO_ROOM)):
                     if error is not None and _drops.should_log(self._subject):
                         _log.warning(
                             "%s miss the queue %r: %s", self._subject, target.queue.name, error

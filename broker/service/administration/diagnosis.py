@@ -17,7 +17,7 @@ from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
 from broker.service.doctor import server_rules, topic_rules
-from broker.service.doctor.findings import LAGGING_S, NOTE, counted, short_name, worst_first
+from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
 from broker.topic.replication.replicator import connecting_to
@@ -144,6 +144,8 @@ class Diagnosis:
             reason = str(error) or f"no response within {TOPIC_TIMEOUT_S:g} s"
             return [topic_rules.unavailable(TopicName.parse(topic).full, reason)]
         found = [*self._of_topics([stats])]
+        if any(one.code == Code.SPACE_KEPT for one in found):  # the ledgers would say the same
+            return found
         try:
             async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 return [*found, *topic_rules.of_space(await self._topics.why_space(topic))]

@@ -13,6 +13,7 @@ from broker.access.control import AccessControl
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
 from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
+from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.inspection import Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
@@ -189,6 +190,7 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         or topic.quota.status().problem
         or topic.quota.evicted
         or topic.forward_queues.problems
+        or ((exchange := topic.features.get(MqttExchange)) and exchange.problem)
         or (topic.publishing.throttle.on and topic.publishing.throttle.throttled)
         or any(one.waiting for one in links)
     ):

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from broker.api.requests import SubscriptionKind
 from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
 from broker.features.mqtt.feature import Mqtt
+from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.service.administration.merging import group_of_members
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.retention import space_report
@@ -189,6 +190,8 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
         )
     for subscription, problem in topic.forward_queues.problems.items():
         reasons.append(Blocked("dead_letters", f"{subscription} {problem}"))
+    if (exchange := topic.features.get(MqttExchange)) and exchange.problem:
+        reasons.append(Blocked("exchange", f"messages wait for amq.topic: {exchange.problem}"))
     return tuple(reasons)
 
 

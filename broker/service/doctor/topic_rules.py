@@ -70,6 +70,15 @@ def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Findin
             "make the dead-letter topic accept messages, or choose another one",
             magnetar("admin topics stats", name),
         )
+    if blocked.reason == "exchange":
+        return Finding(
+            WARNING,
+            Code.MESSAGES_HELD,
+            f"{name}: {text}",
+            "the topic keeps them, and the other queues may have to wait too",
+            "make that queue accept them, or delete it",
+            magnetar("admin topics stats", name),
+        )
     if blocked.reason == "congested":
         return Finding(
             NOTE,
@@ -137,7 +146,8 @@ def _of_mqtt(stats: TopicStats) -> Iterator[Finding]:
             Code.SPACE_KEPT,
             f"the MQTT topic {name} has no retention, and has {stats.storage_bytes:,} bytes",
             "it keeps every message, even those that all sessions have received",
-            "set a retention; sessions still get what they are owed, and retained messages stay",
+            "set a retention above 0; sessions still get what they are owed, and retained messages"
+            " stay",
             magnetar("admin policies set", "retention_minutes=60", topic=name),
         )
 

@@ -188,7 +188,8 @@ def _needed_by(stats: TopicStats) -> str:
     """Describe the largest backlogs that are not those of subscriptions, which have a table."""
     others = [one for one in stats.holds if one.kind != "subscription" and one.name]
     return "; ".join(
-        f"{one.kind.replace('_', ' ')} {one.name!r}: {counted(one.backlog_messages, 'message')}"
+        f"{one.kind.replace('_', ' ').replace('mqtt', 'MQTT')} {one.name!r}:"
+        f" {counted(one.backlog_messages, 'message')}"
         for one in others[:SHOWN_HOLDS]
     )
 

@@ -148,6 +148,28 @@ async def test_the_log_keeps_what_a_full_queue_refuses(empty_cluster, worker, mo
     assert {*await worker.bodies(2)} == {b"1", b"2"}
 
 
+async def test_doctor_names_the_queue_that_refuses_messages(empty_cluster, worker):
+    admin, device = (await empty_cluster.sdk()).admin, await empty_cluster.client()
+    await admin.policies.set({"max_message_size_bytes": 2_000}, topic="all")
+    await admin.topics.unload("all")
+
+    async def causes() -> list[str]:
+        return [one.problem for one in await admin.diagnose() if one.code == "messages_held"]
+
+    await device.publish("a", bytes(3_000), qos=0)
+    await eventually(lambda: empty_cluster.topic.holds.of_kind(EXCHANGE)[0].ordinal, 1)
+    assert await causes() == []
+
+    await device.publish("a", bytes(3_000))
+    await eventually(lambda: bool(empty_cluster.topic.features.get(MqttExchange).problem))
+    [cause] = await causes()
+    assert "queue 'all'" in cause and "max_message_size_bytes" in cause
+
+    await admin.policies.set({"max_message_size_bytes": 4_000}, topic="all")
+    await eventually(lambda: worker.count("all"), 1)
+    await eventually(causes, [])
+
+
 async def test_a_planned_move_repeats_nothing(empty_cluster, worker):
     device = await empty_cluster.client()
     await device.publish("a", b"1")
@@ -253,6 +275,7 @@ def test_mqtt_properties_become_those_that_rabbitmq_gives():
         },
         {"k": "v", "x-reply-to-topic": "r.s.t"},
     )
+    assert converted(user=["x-mqtt-topic", "another/device"])[1] == {}
     large = ["a", "x" * 65_000, "b", "x" * 64_000, "c", ""]
     assert converted(user=large)[1].keys() == {"b", "c"}
     assert converted(content_type="é", correlation_data=b"\xff\0") == (

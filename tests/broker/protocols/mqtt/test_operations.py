@@ -73,6 +73,9 @@ async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
     await device.publish("a", bytes(1 << 20))
     command = "magnetar admin policies set retention_minutes=60 --topic mqtt"
     assert await commands() == [("warning", command)]
+    await cluster.reload("unload")
+    await device.publish("a", b"in a new ledger")
+    assert [one.command for one in await admin.diagnose("mqtt") if one.topic] == [command]
     await admin.policies.set({"retention_minutes": 60}, topic="mqtt")
     await eventually(commands, [])
 
