@@ -98,6 +98,7 @@ async def subscribe_across_owners(session: Session, client: str, qos: int) -> No
         await session.settle()
         await unload(session)
         await acknowledge(session, client, count)
+    await session.settle()  # PUBCOMP must follow its PUBREL
     await stop_holding(session, client)
 
 
