@@ -527,6 +527,8 @@ class PullRequest:
     """If true, the call only creates a missing subscription, and returns no messages."""
     lease_id: int = 0
     """Labels the new leases, if several clients share the consumer name."""
+    group_filters: frozenset[MessageFilter | None] | None = None
+    """If set, a group member only joins. If not empty, these are the filters of all partitions."""
 
 
 @dataclass(frozen=True, slots=True)

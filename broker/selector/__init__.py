@@ -14,6 +14,6 @@ its cost is bounded by the size of the expression.
 """
 
 from broker.selector.lexer import FilterSyntaxError
-from broker.selector.message_filter import AnyFilter, MessageFilter, parse_filter
+from broker.selector.message_filter import AnyFilter, MessageFilter, parse_filter, texts_of
 
-__all__ = ["AnyFilter", "FilterSyntaxError", "MessageFilter", "parse_filter"]
+__all__ = ["AnyFilter", "FilterSyntaxError", "MessageFilter", "parse_filter", "texts_of"]

@@ -61,6 +61,11 @@ class AnyFilter:
         return any(one.wants(view, index) for one in self._filters)
 
 
+def texts_of(wanted: MessageFilter | None) -> tuple[str, str]:
+    """Return the tags and the expression from which `parse_filter` builds this filter."""
+    return (wanted.tags_text, wanted.expression_text) if wanted else ("", "")
+
+
 def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     """Parse tags and an expression into a filter.
 

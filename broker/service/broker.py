@@ -358,7 +358,7 @@ class Broker:
         use = self.connections.use(principal, CONSUME, Resource.of(name))
         opened = await self._locator.open(name)
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
-        if request.subscribe_only and existing is not None:
+        if request.subscribe_only and existing is not None and request.group_filters is None:
             return PullResult(None, [], False)
         has_policies = opening.is_group_member and self.format_level() >= GROUP_POLICIES
         if has_policies:

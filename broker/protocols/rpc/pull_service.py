@@ -13,11 +13,15 @@ from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.relay import Relay
 from broker.protocols.rpc.stream_codec import error_of, open_consumer_of, position_of, positions_of
 from broker.protocols.rpc.stream_writer import Context
+from broker.selector import MessageFilter, parse_filter, texts_of
 from broker.service.broker import Broker
+from magnetar.argument_range import check_range
 from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 
+MAX_REPORTED_FILTERS = 64
+"""More than a group may have, because partitions also count those of disconnected members."""
 RELAY_SLACK_S = 5.0
 """The extra time that a relayed call gets before it times out, beyond the client's own wait."""
 
@@ -73,6 +77,7 @@ class PullService:
             request.lease_ms / 1000,
             request.subscribe_only,
             request.lease_id,
+            _group_filters_of(request) if opening.is_group_member else None,
         )
         caller = await principal_of(self._broker.access, context)
         async with self._connections.stream(context, caller) as principal:
@@ -90,6 +95,8 @@ class PullService:
             consumer_name=opening.consumer_name,
             end_of_topic=result.end_of_topic,
             available=request.wait_only and bool(result.deliveries),
+            group_filters=_group_filters(result.group_filters) if result.group_filters else None,
+            needs_group_filters=result.needs_group_filters,
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:
@@ -152,6 +159,21 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
 def _messages_in(delivery: Delivery) -> int:
     count = parse_header(parse_prefix(delivery.entry)[1]).count
     return count - int.from_bytes(delivery.skip, "little").bit_count()
+
+
+def _group_filters_of(request: pb.ReceiveRequest) -> frozenset[MessageFilter | None] | None:
+    if not (request.subscribe_only and request.HasField("group_filters")):
+        return None
+    given = request.group_filters.filters
+    check_range("the number of a group's filters", len(given), 0, MAX_REPORTED_FILTERS)
+    return frozenset(parse_filter(one.tags, one.expression) for one in given)
+
+
+def _group_filters(filters: frozenset[MessageFilter | None]) -> pb.GroupFilters:
+    texts = sorted(map(texts_of, filters))
+    return pb.GroupFilters(
+        filters=[pb.GroupFilters.Filter(tags=tags, expression=text) for tags, text in texts]
+    )
 
 
 def _delivery(delivery: Delivery) -> pb.Delivery:

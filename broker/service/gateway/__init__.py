@@ -11,5 +11,6 @@ Modules, in reading order:
 - `gateway`: limits, times out and authorizes requests.
 - `producers`: the producers, which callers share.
 - `consumers`: pull consumers that act on behalf of each caller.
+- `group_puller`: the pull consumer of a RocketMQ group.
 - `ack_ids`: the text that identifies a delivery.
 """

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from broker.service.gateway.ack_ids import AckIds, LeaseHolder
+from broker.service.gateway.group_puller import GroupPuller
 from broker.service.gateway.values import (
     DEFAULT_RECEIVE_BYTES,
     Received,
@@ -162,7 +163,8 @@ class Consumers:
             is_group_member=wanted.is_group_member,
         )
         partitions = partial(connections.count_partitions, topic)
-        puller: PullConsumer = PullConsumer(connections, topic, partitions, options, 0)
+        kind = GroupPuller if wanted.is_group_member else PullConsumer
+        puller: PullConsumer = kind(connections, topic, partitions, options, 0)
         await puller.open(connections.clock.monotonic_s())
         return puller
 

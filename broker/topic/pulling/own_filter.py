@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import chain
 from typing import Final
 
 from broker.api.requests import Delivery, MessagePosition
@@ -18,7 +19,7 @@ from magnetar.errors import InvalidFrame
 MAX_MESSAGES: Final = 32
 """The limit of one pull, because this filtering does not yield to the event loop."""
 RETURN_DELAY_MS: Final = 500
-"""How long a waiting pull keeps the messages of others, so that later messages can reach it."""
+"""How long a waiting pull keeps messages that nobody asks for, so that later ones can reach it."""
 PAUSE_PER_MESSAGE_S: Final = 0.0005
 """A pull that found only the messages of others pauses, so that a backlog of them costs little."""
 RESERVE_S: Final = 1.0
@@ -33,12 +34,33 @@ class OwnFilter:
         self._consumer = consumer
         self._reserved: list[Delivery] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._of_others: list[MessagePosition] = []
+        self._of_others: dict[MessageFilter | None, list[MessagePosition]] = {}
+        """The held messages of others, under each member's filter that matches them."""
+        self._of_absent: list[MessagePosition] = []
         self._return_timer: asyncio.TimerHandle | None = None
 
     def change(self, wanted: MessageFilter | None) -> None:
         """Replace the filter. Raises ConsumerBusy."""
         self._members.change(self._consumer, wanted)
+
+    @property
+    def needs_report(self) -> bool:
+        """Whether the member must report the filters of all partitions before it gets messages."""
+        return self._members.needs_report(self._consumer)
+
+    def exchange(
+        self, reported: frozenset[MessageFilter | None]
+    ) -> frozenset[MessageFilter | None]:
+        """Apply the filters of all partitions, if any are given. Return those of this one."""
+        if reported:
+            self._members.report(reported)
+        return self._members.local_filters()
+
+    def begin_pull(self) -> None:
+        """Make the other members return the messages that they hold for this one."""
+        self._members.pulling()
+        for return_matching in [*self._members.holders]:
+            return_matching(self._members.filters.get(self._consumer))
 
     def permits_for(self, max_messages: int) -> int:
         """Return how many messages a pull may take from dispatch."""
@@ -75,8 +97,13 @@ class OwnFilter:
         """Offer the messages of other members again. Call this at the end of each pull."""
         if self._return_timer is not None:
             self._return_timer.cancel()
-        positions, self._of_others, self._return_timer = self._of_others, [], None
+        self._members.holders.pop(self._return_matching, None)
+        positions = [*self._of_absent, *chain.from_iterable(self._of_others.values())]
+        self._of_others, self._of_absent, self._return_timer = {}, [], None
         self._consumer.give_back(positions)
+
+    def _return_matching(self, wanted: MessageFilter | None) -> None:
+        self._consumer.give_back(self._of_others.pop(wanted, ()))
 
     def take_own(self, deliveries: list[Delivery]) -> tuple[list[Delivery], int]:
         """Return the matching messages, and the number of those left to other members.
@@ -94,15 +121,34 @@ class OwnFilter:
             if mine:
                 kept.append(delivery if mine == mask else _part(delivery, mine))
             if theirs:
-                self._of_others.append(MessagePosition(*key, batch_mask=theirs))
+                self._hold(delivery, theirs, {*self._members.filters.values()} - {own})
                 left += theirs.bit_count()
             if unwanted := mask & ~mine & ~theirs:
                 position = MessagePosition(*key, batch_mask=unwanted)
                 consumer.acknowledge([position], None, lambda _error: None)
-        if self._of_others and self._return_timer is None:
+        if left:
+            self._return_awaited()
+        return kept, left
+
+    def _hold(self, delivery: Delivery, mask: int, filters: set[MessageFilter | None]) -> None:
+        key, unmatched = (delivery.ledger_id, delivery.entry_id), mask
+        for wanted in filters:
+            if matched := _matching(delivery, wanted) & mask:
+                position = MessagePosition(*key, batch_mask=matched)
+                self._of_others.setdefault(wanted, []).append(position)
+                unmatched &= ~matched
+        if unmatched:
+            self._of_absent.append(MessagePosition(*key, batch_mask=unmatched))
+        self._members.holders[self._return_matching] = None
+        if self._return_timer is None:
             loop = asyncio.get_running_loop()
             self._return_timer = loop.call_later(RETURN_DELAY_MS / 1000, self.return_others)
-        return kept, left
+
+    def _return_awaited(self) -> None:
+        """Return the messages for which a member is waiting, since its pull may end soon."""
+        for member, wanted in self._members.filters.items():
+            if self._subscription.dispatcher.sender.capacity(member) > 0:
+                self._return_matching(wanted)
 
 
 def _places(delivery: Delivery) -> Sequence[tuple[int, int]]:

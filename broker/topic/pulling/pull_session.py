@@ -206,7 +206,8 @@ class PullSession:
     async def _collect_own(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
         if (own := self.own_filter) is None:
             return await self._collect(request.max_messages, request.max_bytes, deadline_s)
-        while True:
+        while not own.needs_report:
+            own.begin_pull()
             count = own.permits_for(request.max_messages)
             found = own.take_reserved() or await self._collect(count, request.max_bytes, deadline_s)
             kept, left = own.take_own(found)
@@ -214,7 +215,8 @@ class PullSession:
                 return kept
             await self._clock.sleep(left * PAUSE_PER_MESSAGE_S)
             if self._clock.monotonic_s() >= deadline_s:
-                return []
+                break
+        return []
 
     async def _receive(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
         consumer = self._attached()

@@ -24,6 +24,7 @@ from broker.api.requests import (
     PullRequest,
     Settlement,
 )
+from broker.selector import MessageFilter
 from broker.settings import PullLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.topic_log import TopicLog
@@ -51,6 +52,10 @@ class PullResult:
     session: PullSession | None
     deliveries: list[Delivery]
     end_of_topic: bool
+    group_filters: frozenset[MessageFilter | None] = frozenset()
+    """The filters of the members here, if the request had `group_filters`."""
+    needs_group_filters: bool = False
+    """Whether the member must give the filters of all partitions before it gets messages."""
 
     def undelivered(self, *, will_pull: bool = False) -> None:
         """Redeliver the messages, because the response did not reach the client."""
@@ -125,6 +130,8 @@ class PullSessions:
         """
         self._host.refuse_if_closing()
         self._check(opening, request)
+        if request.group_filters is not None:
+            return await self._exchange_filters(opening, request.group_filters)
         if request.subscribe_only:
             (await self._host.open_consumer(opening, lambda _: None, lambda _: None)).close()
             return PullResult(None, [], False)
@@ -148,7 +155,18 @@ class PullSessions:
             )
         finally:
             self.calls -= 1
-        return PullResult(session, deliveries, not deliveries and self._at_end(opening))
+        if deliveries or self._at_end(opening):
+            return PullResult(session, deliveries, not deliveries)
+        own = session.own_filter
+        return PullResult(session, [], False, needs_group_filters=bool(own and own.needs_report))
+
+    async def _exchange_filters(
+        self, opening: OpenConsumer, reported: frozenset[MessageFilter | None]
+    ) -> PullResult:
+        session = await self._session(opening)
+        session.last_used_s = self._clock.monotonic_s()
+        own = session.own_filter
+        return PullResult(None, [], False, own.exchange(reported) if own else frozenset())
 
     def _at_end(self, opening: OpenConsumer) -> bool:
         """Return whether the topic is terminated and all its messages are acknowledged."""

@@ -46,6 +46,11 @@ class ExpectedConsumers:
     def __len__(self) -> int:
         return len(self._timers)
 
+    @property
+    def stored_count(self) -> int:
+        """The number of consumers in the state ledger."""
+        return self._stored.consumers
+
     def restore(self, record: ConsumersCounted) -> None:
         self._subscription.kind, self._stored = record.kind, record
 

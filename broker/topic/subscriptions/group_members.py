@@ -3,17 +3,23 @@
 While they differ, dispatch reads what any of the filters matches (H6). Each pull session then keeps
 what its own filter matches, and leaves the rest to the others (`broker.topic.pulling.own_filter`).
 No filter is stored meanwhile, so the topic's next owner skips nothing until the members are back.
+
+A member of one partition counts in all. So a partition delivers nothing until a member has reported
+the filters of all partitions (`broker.service.gateway.group_puller`), and it keeps a reported
+filter until a later report lacks it.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Final, Protocol
 
 from broker.api.requests import HoldFailedKeys, OpenConsumer, SubscriptionKind
-from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter
+from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter, texts_of
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.log.topic_log import TopicLog
@@ -23,9 +29,12 @@ from broker.topic.state.state_records import FilterSet, StateRecord
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from magnetar.errors import ConnectionFailed, ConsumerBusy, MagnetarError
+from magnetar.runtime.clock import Clock
 from metadata.subscriptions import SubscriptionSettings
 
 MAX_FILTERS: Final = 8
+REPORT_INTERVAL_S: Final = 1.0
+"""How often a partition asks whether a filter that none of its members has is still in use."""
 _GROUP_ORDERS: Final = (HoldFailedKeys.FIFO, HoldFailedKeys.PASS)
 
 
@@ -58,11 +67,21 @@ class MembersHost(Protocol):
 class GroupMembers:
     """A subscription's consumers that have `OpenConsumer.is_group_member`, with their filters."""
 
-    def __init__(self, subscription: MembersHost, log: TopicLog) -> None:
+    def __init__(
+        self, subscription: MembersHost, log: TopicLog, clock: Clock, idle_s: float
+    ) -> None:
         self._subscription = subscription
         self._log = log
+        self._clock = clock
+        self._idle_s = idle_s
         self.filters: dict[ConsumerSession, MessageFilter | None] = {}
         self._counts: Counter[MessageFilter | None] = Counter()
+        self.holders: dict[Callable[[MessageFilter | None], None], None] = {}
+        """For each member that holds messages of others, a function that returns a filter's."""
+        self._returning: dict[MessageFilter | None, float] = {}
+        """The filters of disconnected members, each with the time until which it counts."""
+        self._reported: frozenset[MessageFilter | None] = frozenset()
+        self._report_due_s = inf
         self._applied: frozenset[MessageFilter | None] = frozenset()
         self._changed_at = 0
         """Messages before this offset may have been read with other filters than the applied."""
@@ -71,6 +90,55 @@ class GroupMembers:
     def is_mixed(self) -> bool:
         """Whether dispatch may send a message to a consumer whose filter rejects it."""
         return len(self._applied) > 1 or self._subscription.cursor.floor < self._changed_at
+
+    def needs_report(self, session: ConsumerSession) -> bool:
+        """Return whether a member must report the filters of all partitions before it pulls."""
+        if not session.whole_topic or session not in self.filters:
+            return False
+        if not self._counts.keys() <= self._reported:
+            return True
+        has_absent = len(self._reported) > len(self._counts)
+        return has_absent and self._clock.monotonic_s() >= self._report_due_s
+
+    def pulling(self) -> None:
+        """Start the interval until the next report. Slow reports thus cannot displace all pulls."""
+        self._report_due_s = min(self._report_due_s, self._clock.monotonic_s() + REPORT_INTERVAL_S)
+
+    def report(self, filters: frozenset[MessageFilter | None]) -> None:
+        """Apply the filters that count in any partition."""
+        if self.filters:
+            self._reported, self._report_due_s = filters, inf
+            self.apply()
+
+    def local_filters(self) -> frozenset[MessageFilter | None]:
+        """Return the filters of this partition's members, including those that may return."""
+        filters = {*self._counts, *self._returning_filters()}
+        if self._subscription.expected:  # the stored filter stands for theirs
+            with suppress(FilterSyntaxError):
+                filters.add(self._subscription.filter.compiled())
+        return frozenset(filters)
+
+    def loaded(self) -> None:
+        """Let the stored filter count until the members of the previous owner would be idle.
+
+        `ExpectedConsumers` only counts, so another member could end the wait for one of them.
+        """
+        if self._subscription.expected.stored_count and self._is_group():
+            with suppress(FilterSyntaxError):
+                self._expect(self._subscription.filter.compiled())
+
+    def expect(self, session: ConsumerSession) -> None:
+        """Let the filter of a member that the broker disconnects count until it would be idle."""
+        if session in self.filters:
+            self._expect(self.filters[session])
+
+    def _expect(self, wanted: MessageFilter | None) -> None:
+        self._returning[wanted] = self._clock.monotonic_s() + self._idle_s
+
+    def _returning_filters(self) -> list[MessageFilter | None]:
+        now_s = self._clock.monotonic_s()
+        self._returning = {one: end_s for one, end_s in self._returning.items() if end_s > now_s}
+        return [*self._returning]
 
     def settings_with(
         self, request: OpenConsumer, wanted: SubscriptionSettings
@@ -91,10 +159,8 @@ class GroupMembers:
         self._check_room(request.filter)
         if wanted.hold_failed_keys != current.hold_failed_keys:
             for member in [*self.filters]:
-                if self.is_mixed:  # the first to return must not skip the messages of the others
-                    subscription.expected.expect()
                 subscription.disconnect(member, ConnectionFailed("the group's order has changed"))
-        if not subscription.in_use:
+        if not (subscription.in_use or self._returning_filters()):
             return wanted
         return replace(wanted, tags=current.tags, expression=current.expression)
 
@@ -123,22 +189,22 @@ class GroupMembers:
             self.apply()
             return False
         was_mixed = self.is_mixed
-        self._applied, self._changed_at = frozenset(), 0
+        self._applied = self._reported = frozenset()
+        self._changed_at = 0
         return was_mixed
 
     def apply(self) -> None:
         """Make dispatch read what any member wants, and store their filter if all have the same."""
-        subscription, filters = self._subscription, {*self._counts}
+        subscription, filters = self._subscription, frozenset(self._counts)
         if not filters:
             return
-        if subscription.expected:  # the stored filter stands for theirs
-            with suppress(FilterSyntaxError):
-                filters.add(subscription.filter.compiled())
+        if len(subscription.consumers) <= len(self.filters):  # others cannot return messages
+            filters = self.local_filters() | self._reported
         if filters == self._applied:
             return
         if self._applied:
             self._changed_at = self._log.end_ordinal
-        self._applied = frozenset(filters)
+        self._applied = filters
         if len(filters) == 1:
             [only] = filters
             subscription.dispatcher.reader.filter = only
@@ -153,8 +219,7 @@ class GroupMembers:
         with suppress(FilterSyntaxError):
             if subscription.filter.compiled() == wanted:
                 return
-        texts = (wanted.tags_text, wanted.expression_text) if wanted else ("", "")
-        subscription.filter.restore(record := FilterSet(subscription.name, *texts))
+        subscription.filter.restore(record := FilterSet(subscription.name, *texts_of(wanted)))
         if subscription.durable and not subscription.deleted:
             subscription.write_state(record, lambda _error: None)
 
@@ -162,10 +227,12 @@ class GroupMembers:
         subscription = self._subscription
         if len(subscription.consumers) > len(self.filters):
             return False
-        is_group = subscription.settings.hold_failed_keys in _GROUP_ORDERS
-        return not subscription.expected or (
-            is_group and subscription.kind is SubscriptionKind.SHARED
-        )
+        return not subscription.expected or self._is_group()
+
+    def _is_group(self) -> bool:
+        subscription = self._subscription
+        is_shared = subscription.kind is SubscriptionKind.SHARED
+        return is_shared and subscription.settings.hold_failed_keys in _GROUP_ORDERS
 
     def _check_room(self, wanted: MessageFilter | None) -> None:
         if wanted not in self._counts and len(self._counts) >= MAX_FILTERS:

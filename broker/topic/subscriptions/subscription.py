@@ -227,7 +227,7 @@ class Subscription:
         self.aborts = Aborts(self, log.epoch if log.managed.persistent else 0)
         self.absences = Absences(self)
         self.expected = ExpectedConsumers(self)
-        self.group_members = GroupMembers(self, log)
+        self.group_members = GroupMembers(self, log, clock, limits.pull.idle_s)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """A function that deletes the subscription from the metadata store.
 
@@ -670,6 +670,7 @@ class Subscription:
 
     def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
         """End a consumer's session with an error, without counting its messages as failed."""
+        self.group_members.expect(session)
         self.dispatcher.outcomes.take_back_unused(session, {})
         session.end(error)
 
@@ -940,6 +941,7 @@ class Subscription:
         self.aborts.loaded(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()
+        self.group_members.loaded()
         self.expected.loaded()
 
     def snapshot(self) -> list[StateRecord]:

@@ -79,6 +79,10 @@ class Subscribed:
     """Like `lease_id`, this is set by `PullConsumer._set_lease`."""
 
 
+class GroupFiltersNeeded(Exception):
+    """A partition asks a member of a RocketMQ group for the filters of all partitions."""
+
+
 class PullLog:
     """Pulls and acknowledges the messages of one partition or non-partitioned topic."""
 
@@ -137,6 +141,38 @@ class PullLog:
             if isinstance(error, IncompatibleSchema):
                 raise
 
+    async def exchange_filters(self, filters: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
+        """Join as a group member, and return the tags and expressions of the partition's members.
+
+        `filters` are those of all partitions, or empty if they are not known yet.
+        """
+        opening = self._options.open_request()
+        opening.topic = self._topic.full
+        given = [pb.GroupFilters.Filter(tags=tags, expression=text) for tags, text in filters]
+
+        def request(relay: bool) -> bytes:
+            self._set_route(opening, relay)
+            return pb.ReceiveRequest(
+                consumer=opening, subscribe_only=True, group_filters=pb.GroupFilters(filters=given)
+            ).SerializeToString()
+
+        reply = await self._calls.call(
+            "Receive",
+            request,
+            _reply_of,
+            call_timeout_s=SLACK_S,
+            retry_timeout_s=self._connections.settings.operation_timeout_s,
+        )
+        return {(one.tags, one.expression) for one in reply.group_filters.filters}
+
+    def _set_route(self, opening: pb.OpenConsumer, relay: bool) -> int:
+        """Set the fields that can change between attempts, and return the cluster."""
+        cluster = self._connections.sites.cluster_of(opening.topic)
+        opening.relay = relay
+        opening.reconnecting = self._subscribed.cluster == cluster
+        opening.site_changed = self._subscribed.cluster not in (None, cluster)
+        return cluster
+
     async def receive(
         self, max_messages: int, max_bytes: int, wait_ms: int, *, wait_only: bool = False
     ) -> list[Message]:
@@ -166,10 +202,7 @@ class PullLog:
             # A retried call, for example after a token expired, waits only for the remaining time.
             left_ms = wait_ms if until_s is None else max(round((until_s - now_s()) * 1000), 0)
             until_s = until_s or now_s() + wait_ms / 1000
-            cluster = self._connections.sites.cluster_of(opening.topic)
-            opening.relay = relay
-            opening.reconnecting = self._subscribed.cluster == cluster
-            opening.site_changed = self._subscribed.cluster not in (None, cluster)
+            cluster = self._set_route(opening, relay)
             return pb.ReceiveRequest(
                 consumer=opening,
                 max_messages=max_messages,
@@ -188,6 +221,8 @@ class PullLog:
             call_timeout_s=wait_ms / 1000 + SLACK_S,
             retry_timeout_s=self._connections.settings.operation_timeout_s,
         )
+        if reply.needs_group_filters:
+            raise GroupFiltersNeeded
         self.at_end, self._pulled_at = reply.end_of_topic, cluster
         self._subscribed.cluster, self.available = cluster, reply.available
         decoders = await self._writers.fetch(reply.deliveries, cluster) if self._writers else None

@@ -1820,6 +1820,7 @@ class ReceiveRequest(_message.Message):
     SUBSCRIBE_ONLY_FIELD_NUMBER: _builtins.int
     WAIT_ONLY_FIELD_NUMBER: _builtins.int
     LEASE_ID_FIELD_NUMBER: _builtins.int
+    GROUP_FILTERS_FIELD_NUMBER: _builtins.int
     max_messages: _builtins.int
     max_bytes: _builtins.int
     """0 means the server's default. The first message is returned even if it is larger."""
@@ -1843,6 +1844,12 @@ class ReceiveRequest(_message.Message):
     def consumer(self) -> Global___OpenConsumer:
         """Its consumer_name is required, and identifies the session that holds the leases."""
 
+    @_builtins.property
+    def group_filters(self) -> Global___GroupFilters:
+        """With subscribe_only, for a group member: join the partition, and get its members' filters. If
+        any are given, they are those of all partitions.
+        """
+
     def __init__(
         self,
         *,
@@ -1854,14 +1861,55 @@ class ReceiveRequest(_message.Message):
         subscribe_only: _builtins.bool = ...,
         wait_only: _builtins.bool = ...,
         lease_id: _builtins.int = ...,
+        group_filters: Global___GroupFilters | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "group_filters", b"group_filters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "lease_id", b"lease_id", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms", "wait_only", b"wait_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "group_filters", b"group_filters", "lease_id", b"lease_id", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_messages", b"max_messages", "subscribe_only", b"subscribe_only", "wait_ms", b"wait_ms", "wait_only", b"wait_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReceiveRequest: _TypeAlias = ReceiveRequest  # noqa: Y015
+
+@_typing.final
+class GroupFilters(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Filter(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        TAGS_FIELD_NUMBER: _builtins.int
+        EXPRESSION_FIELD_NUMBER: _builtins.int
+        tags: _builtins.str
+        expression: _builtins.str
+        def __init__(
+            self,
+            *,
+            tags: _builtins.str = ...,
+            expression: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["expression", b"expression", "tags", b"tags"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    FILTERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def filters(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupFilters.Filter]: ...
+    def __init__(
+        self,
+        *,
+        filters: _abc.Iterable[Global___GroupFilters.Filter] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filters", b"filters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupFilters: _TypeAlias = GroupFilters  # noqa: Y015
 
 @_typing.final
 class ReceiveReply(_message.Message):
@@ -1872,14 +1920,22 @@ class ReceiveReply(_message.Message):
     CONSUMER_NAME_FIELD_NUMBER: _builtins.int
     END_OF_TOPIC_FIELD_NUMBER: _builtins.int
     AVAILABLE_FIELD_NUMBER: _builtins.int
+    GROUP_FILTERS_FIELD_NUMBER: _builtins.int
+    NEEDS_GROUP_FILTERS_FIELD_NUMBER: _builtins.int
     consumer_name: _builtins.str
     end_of_topic: _builtins.bool
     available: _builtins.bool
     """See ReceiveRequest.wait_only."""
+    needs_group_filters: _builtins.bool
+    """No message is delivered until those of all partitions are given."""
     @_builtins.property
     def error(self) -> Global___Error: ...
     @_builtins.property
     def deliveries(self) -> _containers.RepeatedCompositeFieldContainer[Global___Delivery]: ...
+    @_builtins.property
+    def group_filters(self) -> Global___GroupFilters:
+        """See ReceiveRequest.group_filters."""
+
     def __init__(
         self,
         *,
@@ -1888,10 +1944,12 @@ class ReceiveReply(_message.Message):
         consumer_name: _builtins.str = ...,
         end_of_topic: _builtins.bool = ...,
         available: _builtins.bool = ...,
+        group_filters: Global___GroupFilters | None = ...,
+        needs_group_filters: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "group_filters", b"group_filters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error", "group_filters", b"group_filters", "needs_group_filters", b"needs_group_filters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

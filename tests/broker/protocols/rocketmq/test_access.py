@@ -130,6 +130,7 @@ async def test_a_client_certificate_logs_in_over_tls(made, tmp_path):
             await plain.route("t")
 
 
+@pytest.mark.extended
 async def test_dead_letters_need_the_permission_for_the_name_and_for_their_topic(nodes):
     async with as_role(nodes[1], "boss") as raw, client(nodes[0], "boss") as boss:
         await raw.send("t", b"a")

@@ -23,6 +23,7 @@ async def fail(raw, topic: str, group: str, body: bytes) -> None:
     assert bodies(await raw.take(dead, 1, "by-name")) == [body]
 
 
+@pytest.mark.extended
 async def test_it_has_the_dead_letters_of_all_topics_of_its_group_only(raw, at_owner, sdk):
     long = "l" * 250
     await sdk.admin.policies.set(

@@ -9,6 +9,7 @@ import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.topic.pulling import own_filter
+from broker.topic.subscriptions import group_members
 from broker.topic.subscriptions.group_members import MAX_FILTERS
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConsumerBusy, InvalidArgument
@@ -39,6 +40,23 @@ def set_policy(nodes, sdk):
 
 def loaded(nodes):
     return nodes[0].broker.registry.get(TOPIC)
+
+
+def partition(nodes, number: int):
+    found = (one.broker.registry.get(f"{TOPIC[:-1]}p-partition-{number}") for one in nodes)
+    return next(filter(None, found))
+
+
+def end_session(topic, client: Raw) -> None:
+    """End a consumer's session, as the topic does when it is idle."""
+    if found := topic.pulls._sessions.get(("g", f"rocketmq-{client.client_id}")):
+        found[1].close()
+
+
+async def send_to_partition(sdk, number: int, *texts: str) -> None:
+    async with await sdk.create_producer(f"p-partition-{number}") as producer:
+        for one in texts:
+            await producer.send(one.encode(), tag=one[0])
 
 
 async def send_tagged(raw, topic: str, *texts: str, **system) -> None:
@@ -120,6 +138,7 @@ async def test_only_a_fifo_group_retries_in_its_push_consumers(nodes, raw, set_p
     assert bodies(await raw.receive("t", "n", wait_ms=5_000)) == [b"a"]
 
 
+@pytest.mark.extended
 async def test_a_new_group_starts_at_its_position_and_skips_nothing_later(
     nodes, raw, sdk, set_policy
 ):
@@ -158,7 +177,10 @@ async def test_a_running_consumer_skips_nothing_of_a_topic_that_is_created_again
         assert bodies(await raw.take("t")) == [b"a"]
 
 
-@pytest.mark.parametrize(("partitions", "system"), [(0, {"message_group": "k"}), (2, {})])
+@pytest.mark.parametrize(
+    ("partitions", "system"),
+    [pytest.param(0, {"message_group": "k"}, marks=pytest.mark.extended), (2, {})],
+)
 async def test_each_consumer_gets_what_its_own_filter_matches(
     raw, at_owner, sdk, partitions, system
 ):
@@ -184,6 +206,7 @@ async def test_each_consumer_gets_what_its_own_filter_matches(
     assert not (await sdk.admin.subscriptions.stats("p", "g")).backlog_messages
 
 
+@pytest.mark.extended
 async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
     nodes, raw, at_owner, sdk, monkeypatch
 ):
@@ -213,6 +236,7 @@ async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
         await asyncio.gather(*others, return_exceptions=True)
 
 
+@pytest.mark.extended
 async def test_a_consumer_gets_a_message_that_another_was_offered_just_before(
     raw, at_owner, monkeypatch
 ):
@@ -225,6 +249,7 @@ async def test_a_consumer_gets_a_message_that_another_was_offered_just_before(
     assert bodies(await raw.receive("t", tags="o", wait_ms=5_000)) == [b"o1"]
 
 
+@pytest.mark.extended
 async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     nodes, raw, at_owner, sdk
 ):
@@ -235,7 +260,7 @@ async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     with pytest.raises(ConsumerBusy, match="changing its filter"):
         await sdk.subscribe("t", "g", consumer_type=ConsumerType.Shared, tags="o")
 
-    loaded(nodes).pulls._sessions["g", f"rocketmq-{raw.client_id}"][1].close()
+    end_session(loaded(nodes), raw)
 
     [message] = await at_owner.take("t", tags="n")
     assert (message.body, message.system_properties.delivery_attempt) == (b"n1", 1)
@@ -244,7 +269,9 @@ async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     assert (stats.tags, stats.backlog_messages) == ("n", 1)
 
 
-@pytest.mark.parametrize("moves", [True, False], ids=["move", "order"])
+@pytest.mark.parametrize(
+    "moves", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["move", "order"]
+)
 async def test_nothing_is_skipped_until_disconnected_consumers_are_back(
     raw, at_owner, sdk, set_policy, moves
 ):
@@ -255,6 +282,96 @@ async def test_nothing_is_skipped_until_disconnected_consumers_are_back(
 
     assert bodies(await raw.take("t", tags="o", ack=True)) == [b"o1"]
     assert bodies(await at_owner.take("t", tags="n", ack=True)) == [b"n1"]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        "resize",
+        *(pytest.param(one, marks=pytest.mark.extended) for one in ("none", "idle", "move")),
+    ],
+)
+async def test_a_consumer_that_is_busy_with_one_partition_counts_in_all(
+    nodes, raw, at_owner, sdk, monkeypatch, event
+):
+    monkeypatch.setattr(group_members, "REPORT_INTERVAL_S", 0.02)
+    await sdk.admin.topics.create("p", partitions=2)
+    await sdk.admin.policies.set({"consumer_return_ms": 0}, topic="p")
+    await raw.receive("p", tags="o")
+    await send_to_partition(sdk, 0, "b1")  # the new consumer's first receive ends there
+    assert bodies(await at_owner.take("p", tags="b || n", ack=True)) == [b"b1"]
+
+    if event == "resize":
+        await sdk.admin.topics.resize("p", 3)
+    elif event != "none":
+        end_session(partition(nodes, 1), at_owner)
+    if event == "move":
+        await sdk.admin.topics.unload("p-partition-1")
+    await send_to_partition(sdk, 2 if event == "resize" else 1, "n1", "o1")
+
+    assert bodies(await Raw(raw.channel).receive("p", tags="o", wait_ms=5_000)) == [b"o1"]
+    assert bodies(await Raw(raw.channel).receive("p", tags="b || n", wait_ms=5_000)) == [b"n1"]
+
+
+@pytest.mark.extended
+async def test_a_filter_stops_counting_once_it_has_left_all_partitions(
+    nodes, raw, at_owner, sdk, monkeypatch
+):
+    monkeypatch.setattr(group_members, "REPORT_INTERVAL_S", 0.02)
+    await sdk.admin.topics.create("p", partitions=2)
+    await raw.receive("p", tags="o")
+    await at_owner.receive("p", tags="n")
+    await send_tagged(raw, "p", "o1", "n1", message_group="k")
+    assert not await at_owner.receive("p", tags="n", wait_ms=50)
+
+    for number in range(2):
+        end_session(partition(nodes, number), raw)
+
+    assert bodies(await at_owner.take("p", tags="n", ack=True)) == [b"n1"]
+    stats = await sdk.admin.subscriptions.stats("p", "g")
+    assert (stats.tags, stats.backlog_messages) == ("n", 0)
+
+
+@pytest.mark.extended
+async def test_a_group_with_one_filter_reports_it_once(raw, at_owner, sdk, monkeypatch):
+    monkeypatch.setattr(group_members, "REPORT_INTERVAL_S", 0.02)
+    await sdk.admin.topics.create("p", partitions=2)
+    await raw.receive("p", tags="o")
+    reports = []
+    monkeypatch.setattr(group_members.GroupMembers, "report", reports.append)
+
+    await send_tagged(raw, "p", "o1", "x1")
+
+    assert bodies(await at_owner.take("p", tags="o")) == [b"o1"]
+    assert not await raw.receive("p", tags="o", wait_ms=100)
+    assert not reports
+
+
+@pytest.mark.extended
+async def test_other_consumers_do_not_end_the_wait_for_a_filter_after_a_move(raw, at_owner, sdk):
+    await sdk.admin.policies.set({"consumer_return_ms": 0}, topic="t")
+    await raw.receive("t", tags="o")
+    await at_owner.receive("t", tags="n")
+    await sdk.admin.topics.unload("t")
+    await send_tagged(raw, "t", "n1", "o1")
+
+    assert bodies(await raw.take("t", tags="o", ack=True)) == [b"o1"]
+    assert bodies(await at_owner.receive("t", tags="n", wait_ms=5_000)) == [b"n1"]
+
+
+async def test_a_short_poll_gets_a_message_that_a_long_poll_was_offered(
+    nodes, raw, at_owner, monkeypatch
+):
+    monkeypatch.setattr(own_filter, "RETURN_DELAY_MS", HOUR_MS)
+    await at_owner.receive("t", tags="n")
+    waiting = asyncio.create_task(raw.receive("t", tags="o", wait_ms=20_000))
+    await until(lambda: loaded(nodes).pulls.calls)
+    await send_tagged(raw, "t", "n1")
+    await until(lambda: loaded(nodes).subscription_named("g").dispatcher.in_flight.messages)
+
+    assert bodies(await at_owner.receive("t", tags="n", wait_ms=1_000)) == [b"n1"]
+    await send_tagged(raw, "t", "o1")
+    assert bodies(await waiting) == [b"o1"]
 
 
 @pytest.mark.extended
