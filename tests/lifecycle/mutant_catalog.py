@@ -245,4 +245,17 @@ CATALOG = (
         sites=1,
         symptom="a listener lacks its messages",
     ),
+    Mutant(
+        "newest_filter_of_a_group_wins",
+        "H6: a group skips the messages that only the filter of an older member matches",
+        (
+            Change(
+                "broker/topic/subscriptions/group_members.py",
+                "union = None if None in filters else AnyFilter(filter(None, filters))",
+                "union = [*self._counts][-1]",
+            ),
+        ),
+        sites=1,
+        symptom="the group rollout of .* lacks",
+    ),
 )

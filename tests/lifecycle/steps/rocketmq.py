@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
 
 from broker.protocols.rocketmq import service_pb2 as pb
+from broker.settings import PullLimits
 from magnetar.topic import TopicName
 from tests.broker.protocols.rocketmq.raw import Refused, connected
 from tests.lifecycle.model import Filter, Topic, colour_of
@@ -93,19 +95,28 @@ async def deploy_a_rocketmq_group(world: World, topic: Topic) -> None:
             await _retried(lambda: raw.ack(*found, group=GROUP))
             missing.difference_update(int(one.body) for one in found)
 
+    async def consume_old() -> None:
+        nonlocal old_polled_s
+        started_s = time.monotonic()
+        await consume(old, Filter.NONE.colours, tags="red || blue")
+        if time.monotonic() - old_polled_s >= PullLimits().idle_s:  # it may have stopped counting
+            missing.difference_update(Filter.RED.passing(missing))
+        old_polled_s = started_s
+
     async def has_all() -> None:
         await consume(new, Filter.BLUE.colours, sql="TAGS STARTSWITH 'bl'")
-        await consume(old, Filter.NONE.colours, tags="red || blue")
+        await consume_old()
         require(not missing, LOST, f"the group {GROUP} of {topic} lacks {listed(missing)}")
 
     missing: set[int] = set()
+    old_polled_s = 0.0
     await choose_order()
     async with _client(world, name, role) as old, _client(world, name, role) as new:
-        await consume(old, Filter.NONE.colours, tags="red || blue")
+        await consume_old()
         for _ in range(2):
             before = {*topic.sent}
             await world.publish(topic, 8)
-            missing |= Filter.BLUE.passing(topic.sent - before)
+            missing |= topic.sent - before
             if world.chance(0.5):
                 await world.admin.topics.unload(name.full)
             await choose_order()
