@@ -484,7 +484,8 @@ class OpenConsumer:
     whole_topic: bool = False
     """True if the consumer or reader takes all partitions of a topic, and follows resizes.
 
-    The `topic` field still names only one partition.
+    The `topic` field still names only one partition. A group member also sets it if it takes
+    several topics in turn.
     """
     subscribed_ms: int = 0
     """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""

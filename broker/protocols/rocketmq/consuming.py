@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from broker.access.rules import CONSUME, Resource
@@ -112,6 +113,8 @@ class Consuming:
         """
         broker, name = self._gateway.broker, TopicName.parse(queue.topic)
         end_s = broker.clock.monotonic_s() + options.wait_ms / 1000
+        all_topics = partial(self._dead_letter_queues.list_now, name)
+        options = replace(options, wait_ms=0, all_topics=all_topics)
         while True:
             async with self._gateway.request(caller.principal, CONSUME, *queue):
                 topics = await self._dead_letter_queues.topics_of(name)
@@ -124,7 +127,7 @@ class Consuming:
                     continue  # receiving would create it again
                 is_found = True
                 try:
-                    received = await self._lease(caller, group, replace(options, wait_ms=0))
+                    received = await self._lease(caller, group, options)
                 except MagnetarError as error:
                     failure = error
                     continue

@@ -44,7 +44,7 @@ class DeadLetterQueues:
         """Return the full names. Each call begins with another one, so that they take turns."""
         now_s, listed = self._broker.clock.monotonic_s(), self._listed.get(queue)
         if listed is None or now_s - listed.time_s >= REFRESH_S:
-            found = await self._list(queue)
+            found = await self.list_now(queue)
             turns = {name: at for at, name in enumerate(listed.topics if listed else ())}
             found.sort(key=lambda name: turns.get(name, -1))
             listed = self._listed[queue] = _Listed(now_s, found)
@@ -55,7 +55,8 @@ class DeadLetterQueues:
         listed.topics = topics[1:] + topics[:1]
         return topics
 
-    async def _list(self, queue: TopicName) -> list[str]:
+    async def list_now(self, queue: TopicName) -> list[str]:
+        """Return the full names, without using the cache."""
         group = queue.local.removeprefix(DEAD_LETTER_PREFIX)
         names = await self._broker.catalog.partitions_by_topic(queue.tenant, queue.namespace)
         suffix, found = f"-{group}{DEAD_SUFFIX}", {queue.full}

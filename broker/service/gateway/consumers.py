@@ -90,6 +90,7 @@ class Consumers:
         key = (
             topic,
             subscription,
+            wanted.all_topics is None,
             replace(wanted, max_messages=0, max_bytes=0, wait_ms=0, lease_ms=0),
         )
         max_bytes = wanted.max_bytes or DEFAULT_RECEIVE_BYTES
@@ -161,10 +162,13 @@ class Consumers:
             subscribed_ms=wanted.subscribed_ms,
             fifo=wanted.is_group_member,
             is_group_member=wanted.is_group_member,
+            whole_topic=wanted.all_topics is not None,  # so that the owner asks for the filters
         )
         partitions = partial(connections.count_partitions, topic)
         kind = GroupPuller if wanted.is_group_member else PullConsumer
         puller: PullConsumer = kind(connections, topic, partitions, options, 0)
+        if isinstance(puller, GroupPuller):
+            puller.all_topics = wanted.all_topics
         await puller.open(connections.clock.monotonic_s())
         return puller
 

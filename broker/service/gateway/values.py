@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Final
 
@@ -130,6 +130,8 @@ class ReceiveOptions:
     """Whether the subscription is a consumer group of RocketMQ, which is FIFO by default."""
     subscribed_ms: int = 0
     """In a topic that was created since this time, a new subscription skips no message."""
+    all_topics: Callable[[], Awaitable[Sequence[str]]] | None = field(default=None, compare=False)
+    """Lists the topics that a group member takes in turn. Its filter counts in all of them."""
 
     def __post_init__(self) -> None:
         check_range("the max number of messages", self.max_messages, 0, MAX_MESSAGES)

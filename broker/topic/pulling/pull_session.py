@@ -206,6 +206,8 @@ class PullSession:
     async def _collect_own(self, request: PullRequest, deadline_s: float) -> list[Delivery]:
         if (own := self.own_filter) is None:
             return await self._collect(request.max_messages, request.max_bytes, deadline_s)
+        # Even a pull without a wait must get past a few messages of other members.
+        search_end_s = max(deadline_s, self._clock.monotonic_s() + READING_S)
         while not own.needs_report:
             own.begin_pull()
             count = own.permits_for(request.max_messages)
@@ -214,7 +216,7 @@ class PullSession:
             if kept or not found:
                 return kept
             await self._clock.sleep(left * PAUSE_PER_MESSAGE_S)
-            if self._clock.monotonic_s() >= deadline_s:
+            if self._clock.monotonic_s() >= search_end_s:
                 break
         return []
 

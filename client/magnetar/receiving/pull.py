@@ -117,8 +117,9 @@ class PullConsumer(Closable, Generic[Value]):
         self._subscribed.lease_id, self._subscribed.lease_ms = lease_id, lease_ms
 
     def _add(self, partitions: int) -> None:
-        topic, options = self._topic, replace(self._options, whole_topic=partitions > 0)
+        topic, options = self._topic, self._options
         if partitions:
+            options = replace(options, whole_topic=True)
             self._logs = {number: log for number, log in self._logs.items() if number < partitions}
         for name in [topic.with_partition(number) for number in range(partitions)] or [topic]:
             if name.partition not in self._logs:

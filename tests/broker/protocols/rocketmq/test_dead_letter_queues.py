@@ -59,6 +59,20 @@ async def test_a_dead_letter_that_fails_again_belongs_to_the_second_group(raw):
     assert bodies([first, *await raw.take("%DLQ%repair")]) == [b"a", b"a"]
 
 
+@pytest.mark.extended
+async def test_a_filter_counts_in_a_topic_that_its_consumer_has_not_read_yet(raw, at_owner):
+    async def add(topic: str, *texts: str) -> None:
+        await raw.send_all([raw.message(topic, one.encode(), tag=one[0]) for one in texts])
+
+    await add("u", "source")
+    await add("u-g-dead", "n1")
+    assert bodies(await at_owner.take("%DLQ%g", 1, "repair", tags="n")) == [b"n1"]
+    await add("t-g-dead", "n2", "o1")
+
+    assert bodies(await raw.take("%DLQ%g", 1, "repair", tags="o")) == [b"o1"]
+    assert bodies(await at_owner.receive("%DLQ%g", "repair", tags="n", wait_ms=5_000)) == [b"n2"]
+
+
 async def test_a_consumer_is_told_that_there_is_nothing_to_wait_for(raw, sdk):
     with pytest.raises(Refused, match=r"TOPIC_NOT_FOUND.*first dead letter"):
         await raw.receive("%DLQ%typo")

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.topic.pulling import own_filter
+from broker.topic.pulling import own_filter, pull_session
 from broker.topic.subscriptions import group_members
 from broker.topic.subscriptions.group_members import MAX_FILTERS
 from magnetar import ConsumerType, DeadLetterPolicy
@@ -372,6 +372,17 @@ async def test_a_short_poll_gets_a_message_that_a_long_poll_was_offered(
     assert bodies(await at_owner.receive("t", tags="n", wait_ms=1_000)) == [b"n1"]
     await send_tagged(raw, "t", "o1")
     assert bodies(await waiting) == [b"o1"]
+
+
+@pytest.mark.extended
+async def test_a_short_poll_gets_its_message_behind_those_of_another(raw, at_owner, monkeypatch):
+    monkeypatch.setattr(own_filter, "RETURN_DELAY_MS", HOUR_MS)
+    monkeypatch.setattr(pull_session, "READING_S", WAIT_S)
+    await send_tagged(raw, "t", "n1")
+    await at_owner.take("t", tags="n")  # it counts for as long as it keeps this message
+    await send_tagged(raw, "t", "n2", "n3", "o1")
+
+    assert bodies(await raw.receive("t", count=1, tags="o")) == [b"o1"]
 
 
 @pytest.mark.extended
