@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.differential.mosquitto.packets import PUBCOMP, V5
+from tests.differential.mosquitto.packets import PUBCOMP, PUBREC, V5
 from tests.differential.mosquitto.session import Session
 from tests.differential.mosquitto.steps.registry import Chance, action
 from tests.differential.subject import Observation
@@ -31,6 +31,8 @@ async def acknowledge(
     held = sorted(peer.held.items(), key=lambda x: (x[1].payload, x[1].topic, x[1].awaited))
     held = held[-count:] if newest else held[:count]
     for packet_id, one in held:
+        if refuses and one.awaited == PUBREC and "receive_maximum" in peer.properties:
+            peer.notes.add("refused message and a Receive Maximum")
         peer.acknowledge(packet_id, UNSPECIFIED_ERROR * (refuses and one.awaited != PUBCOMP))
     return [one.payload for _, one in held]
 
