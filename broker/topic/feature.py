@@ -30,6 +30,8 @@ class TopicFeature:
 
     records: ClassVar[RecordFormat]
     """The records that it stores. They must be `FeatureRecord`s."""
+    producer_prefix: ClassVar[str] = ""
+    """Begins the names of its own producers, if it has to see their batches in each cluster."""
 
     # --- state
 
@@ -92,6 +94,14 @@ class TopicFeature:
     def loaded(self) -> None:
         """Start its work after recovery. This is not called if a request opens it later."""
 
+    @staticmethod
+    def follows_peers(topic: Topic, level: int) -> bool:
+        """Return whether a peer's batch may start the feature, at the cluster's format level."""
+        return True
+
+    async def expect_copy(self) -> None:
+        """Prepare for a peer's batch from one of its producers, which is stored afterwards."""
+
     def wake(self) -> None:
         """Handle new readable messages, or a subscription that lost its last consumer."""
 
@@ -127,6 +137,7 @@ class FeatureTable:
         self.records = RecordTable()
         self.factories: dict[type[TopicFeature], Callable[[Topic], TopicFeature]] = {}
         self.by_record: dict[type, type[TopicFeature]] = {}
+        self.with_producers: list[type[TopicFeature]] = []
 
     def add(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
         """Register a feature. Raises ValueError if a record's kind is taken, or its class wrong."""
@@ -139,6 +150,8 @@ class FeatureTable:
         self.records.add(feature.records)
         self.factories[feature] = create
         self.by_record.update(dict.fromkeys(types, feature))
+        if feature.producer_prefix:
+            self.with_producers.append(feature)
 
 
 class TopicFeatures:
@@ -172,6 +185,13 @@ class TopicFeatures:
     def restore(self, record: FeatureRecord) -> None:
         """Pass a stored record to the feature that has registered it."""
         self.open(self._table.by_record[type(record)]).restore(record)
+
+    async def expect_copy(self, producer_name: str, level: int) -> None:
+        """Start the feature, if any, that has written a replicated batch in its own cluster."""
+        for feature in self._table.with_producers:
+            is_own = producer_name.startswith(feature.producer_prefix)
+            if is_own and feature.follows_peers(self._topic, level):
+                await self.open(feature).expect_copy()
 
     def loaded(self) -> None:
         """Start the features of a recovered topic."""

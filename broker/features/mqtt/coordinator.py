@@ -113,6 +113,10 @@ class MqttCoordinator:
             store = self._store
             self._journal.commit(always_write=store.durable_ordinal < store.routed_ordinal)
 
+    async def store_position(self) -> None:
+        """Write the routed ordinal, and wait until it is durable. Cancel it if the topic closes."""
+        await self._journal.until_durable()
+
     async def hand_off(self) -> None:
         """Finish what the next owner could not tell from the log, and then tell the brokers (T6).
 
@@ -126,6 +130,7 @@ class MqttCoordinator:
         self._stop()
         self._delivery.store_queues()
         self._journal.change(HandedOff())
+        self._store.is_handed_off = True
         self._journal.commit()
         if not await self._until(lambda: self._journal.is_idle):
             return

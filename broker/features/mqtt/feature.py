@@ -15,6 +15,7 @@ from broker.topic.retention.owed import Owed
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import MagnetarError
+from metadata.levels import QUEUES
 
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator
@@ -27,12 +28,13 @@ MQTT_SESSION: Final = HoldKind(
 class Mqtt(TopicFeature):
     """The MQTT sessions that read one topic."""
 
+    producer_prefix = records.PRODUCER_PREFIX
     records = records.FORMAT
 
     def __init__(self, topic: Topic, context: MqttContext) -> None:
         self._topic = topic
         self._context = context
-        self.store = MqttStore(topic.log.stable_ordinal, topic.log.managed.record.retained)
+        self.store = MqttStore(_first_ordinal(topic), topic.log.managed.record.retained)
         self.coordinator: MqttCoordinator | None = None
         self._has_records = False
         self._holds: list[Hold] = []
@@ -52,6 +54,11 @@ class Mqtt(TopicFeature):
     @property
     def consumers(self) -> int:
         return 0 if self.coordinator is None else self.coordinator.consumers
+
+    @property
+    def stored_ordinal(self) -> int | None:
+        """While the topic loads, where the previous owner's routing has ended, if that is known."""
+        return self.store.routed_ordinal if self._has_records else None
 
     def stats(self) -> MqttStats:
         running = self.coordinator
@@ -118,6 +125,16 @@ class Mqtt(TopicFeature):
     def loaded(self) -> None:
         self.open_coordinator()
 
+    @staticmethod
+    def follows_peers(topic: Topic, level: int) -> bool:
+        return topic.memory is None and level >= QUEUES
+
+    async def expect_copy(self) -> None:
+        """Route from here on, so that a cluster without clients has the retained messages too."""
+        if not self._has_records:
+            await self.open_coordinator().store_position()
+            self._has_records = True
+
     def wake(self) -> None:
         if self.coordinator is not None:
             self.coordinator.wake()
@@ -145,3 +162,16 @@ class Mqtt(TopicFeature):
     def close(self, error: MagnetarError) -> None:
         if self.coordinator is not None:
             self.coordinator.close(error)
+
+
+def _first_ordinal(topic: Topic) -> int:
+    """Return where routing starts without a stored position.
+
+    A restore may have lost the state ledger, so the log has to supply the retained messages. The
+    owed copies are left out, because they lack the messages that have replaced theirs.
+    """
+    log = topic.log
+    if not log.gaps.restored_below:
+        return log.stable_ordinal
+    record = log.managed.record
+    return min(max(record.retained.covered, record.compaction.owed.below), log.stable_ordinal)

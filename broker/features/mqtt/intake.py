@@ -10,14 +10,14 @@ from typing import Final, NamedTuple, NoReturn
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import encode_messages, size_of
+from broker.features.mqtt.records import PRODUCER_PREFIX
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import OwnProducer, take_batch
 from magnetar.concurrency.waiters import Waiters
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, NotOwner
 from magnetar.topic import TopicName
 from metadata.brokers import MQTT
 
-PRODUCER_PREFIX: Final = "~mqtt-"
 MAX_BATCH_BYTES: Final = 512 << 10
 MAX_PENDING_BYTES: Final = 64 << 20
 
@@ -115,6 +115,8 @@ class Intake:
             self._on_written()
 
     async def _store(self, messages: list[Message]) -> None:
+        if self._host.standby:  # a will, whose client was sent to the active cluster
+            raise NotOwner(f"{self._host.name}: {self._host.standby}")
         if (producer := self._producer) is None or producer.session.closed:
             topic = TopicName.parse(self._host.name)
             await self._context.check_no_schema(topic, self._host.policies)

@@ -7,9 +7,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.intake import PRODUCER_PREFIX
 from broker.features.mqtt.messages import Stored, heading_at, with_content
-from broker.features.mqtt.records import Queued, Subscribed
+from broker.features.mqtt.records import PRODUCER_PREFIX, Queued, Subscribed
 from broker.features.mqtt.store import MqttSession, Subscribers
 from broker.features.mqtt.topic_tree import TopicTree
 from broker.topic.log.stored_entry import StoredEntry

@@ -13,13 +13,14 @@ from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.intake import Intake
 from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.reasons import Reason, reason_of
-from broker.features.mqtt.records import Received
+from broker.features.mqtt.records import Received, Retained
 from broker.features.mqtt.reserved_topics import (
     asks_for_delay,
     delay_refusal,
     is_reserved,
     reserved_refusal,
 )
+from broker.features.mqtt.retained.keys import key_of
 from broker.features.mqtt.retained.limit import RetainedLimit
 from broker.features.mqtt.store import MqttSession, MqttStore
 from broker.topic.on_done import OnDone
@@ -86,6 +87,9 @@ class Publishes:
         traffic, topic = self._store.traffic, message.topic
         traffic.received += 1
         traffic.received_bytes += len(message.payload)
+        if topic[0] == "$" and self._removes_reserved(message):
+            self._remove_reserved(connection, session, event)
+            return
         refusal = self._name_refusal(topic) if topic[0] == "$" else None
         refusal = refusal or self._intake.add_producer(connection)
         if refusal is None and message.retain:
@@ -100,6 +104,20 @@ class Publishes:
             respond(refusal)
         else:
             self._store_message(session, message, respond)
+
+    def _removes_reserved(self, message: Message) -> bool:
+        """Release 0.3.0 let clients retain messages under any name."""
+        is_removal = message.retain and not message.payload and is_reserved(message.topic)
+        return is_removal and self._store.retained.size_of(key_of(message.topic)) > 0
+
+    def _remove_reserved(
+        self, connection: RemoteConnection, session: MqttSession, event: Event
+    ) -> None:
+        """This bypasses the log, in which a message cannot have a reserved topic."""
+        self._journal.change(Retained(event.message.topic, self._store.routed_ordinal))
+        if event.message.qos == 2:
+            self._journal.change(Received(session.id, event.packet_id, True), session.is_durable)
+        self._journal.send(connection, **_response_fields(event))
 
     def _name_refusal(self, topic: str) -> MagnetarError | None:
         if asks_for_delay(topic) and not self._store.subscribers.filters_for(topic):
@@ -138,14 +156,8 @@ class Publishes:
         event: Event,
         error: MagnetarError | None,
     ) -> None:
-        kind = Event.PUBREC if event.message.qos == 2 else Event.PUBACK
-        fields = {
-            "kind": kind,
-            "packet_id": event.packet_id,
-            "request": event.request,
-            "credit_bytes": event.credit_bytes,
-        }
-        if error is None or (kind == Event.PUBREC and event.packet_id in session.received):
+        fields = _response_fields(event)
+        if error is None or (event.message.qos == 2 and event.packet_id in session.received):
             self._journal.send_at_once(connection, **fields)
         else:
             reason, problem = reason_of(error), str(error)
@@ -166,3 +178,12 @@ class Publishes:
             request=event.request,
             credit_bytes=event.credit_bytes,
         )
+
+
+def _response_fields(publish: Event) -> dict[str, int]:
+    return {
+        "kind": Event.PUBREC if publish.message.qos == 2 else Event.PUBACK,
+        "packet_id": publish.packet_id,
+        "request": publish.request,
+        "credit_bytes": publish.credit_bytes,
+    }

@@ -12,6 +12,8 @@ from magnetar.errors import CorruptRecord
 
 KIND: Final = 112
 PART_BYTES: Final = 256 << 10
+PRODUCER_PREFIX: Final = "~mqtt-"
+"""Begins the producer name of the batches in which an owner stores what its clients publish."""
 
 
 class Opened(NamedTuple):

@@ -21,7 +21,9 @@ from broker.features.mqtt.matching import Found, copy_for, matches, messages_in
 from broker.features.mqtt.records import Lagging, Received, Retained, Skipping
 from broker.features.mqtt.skipped import is_skipped
 from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
+from magnetar.errors import MagnetarError
 from metadata.levels import MQTT_FLEETS
 
 READ_BYTES: Final = 64 << 10
@@ -48,7 +50,7 @@ class Routing:
         self._fetcher = host.open_fetcher()
         self._loaded_ordinal = 0 if store.was_handed_off else host.log.end_ordinal
         """The previous owner may have sent earlier messages. With QoS 0, none is sent twice."""
-        self._owed = host.owed.runs
+        self._topic_log, self._owed = host.log, host.owed.runs
         self._store = store
         self._limits = context.limits
         self._level = context.level
@@ -83,6 +85,8 @@ class Routing:
             entries = await self._fetcher.read(ordinal, READ_BYTES, uncompacted=True)
         except OffsetOutOfRange:
             return [], self._skip_deleted(ordinal, await self._fetcher.start_offset())
+        except LOST as error:
+            return [], self._skip_deleted(ordinal, await self._end_of_hole(ordinal, error))
         if known_from != self._transactions.known_from:  # an abort may have been forgotten
             return await self._read_log(ordinal)
         if entries:
@@ -91,6 +95,20 @@ class Routing:
         end = self._fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
         aborted = self._transactions.aborted
         return [one.entry for one in entries if one.entry.first_ordinal not in aborted], end
+
+    async def _end_of_hole(self, ordinal: int, error: MagnetarError) -> int:
+        """Return where the log goes on, if a restored backup lists ledgers that were deleted since.
+
+        Raise the error for any other lost entries, since their bookies may return.
+        """
+        log = self._topic_log
+        end = log.end_ordinal
+        if not log.gaps.restored_below:
+            raise error
+        hole = await log.hole_after(await log.before_ordinal(ordinal), error)
+        if hole.first.ledger_id >= log.gaps.restored_below:
+            raise error
+        return end if hole.following is None else hole.following.first_ordinal
 
     def _skip_deleted(self, ordinal: int, start: int) -> int:
         if start > ordinal and not self._owed.start <= ordinal < self._owed.below:

@@ -238,6 +238,8 @@ class MqttStore:
         self.newly_stranded: dict[int, None] = {}
         """The keys of `stranded` that delivery has not looked at yet."""
         self.was_handed_off = False
+        self.is_handed_off = False
+        """Whether this owner has handed off, so that a later snapshot has to say that too."""
         self._parts: list[bytes] = []
 
     def is_offline(self, session: MqttSession) -> bool:
@@ -267,6 +269,8 @@ class MqttStore:
             changes = chain(changes, names)
         if (last := self.last_session_id) and last not in self.sessions:  # no id is used twice
             changes = chain(changes, (Opened(last, GROUP_PREFIX, "", 0), Ended(last)))
+        if self.is_handed_off:
+            changes = chain(changes, [HandedOff()])
         return records_of(self.routed_ordinal, changes)
 
     def apply(self, change: MqttChange) -> None:

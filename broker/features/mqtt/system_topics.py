@@ -60,14 +60,15 @@ class SystemTopics:
         self._clock = context.clock
         self._interval_s = context.limits.sys_interval_s
         self._journal = journal
-        self._online = delivery.online
+        self._online, self._suspended = delivery.online, delivery.suspended
         self._started_s = self._measured_s = context.clock.monotonic_s()
         self._totals = dict.fromkeys(_LOADS.values(), 0)
         self._loads = {(one, minutes): 0.0 for one in self._totals for minutes in LOAD_MINUTES}
         self._topics = [*self._measure()]
         self._figures: dict[str, bytes] = {}
         """What the subscribers have been sent. It is empty while there are none."""
-        self._behind: set[MqttSession] = set()
+        self._behind = {one for one in store.sessions.values() if not one.opened.offline_ms}
+        """The sessions that get all figures at the next interval, because they may lack some."""
 
     def subscribed(self, session: MqttSession, wanted: Filter, is_new: bool) -> None:
         """Send the figures that match a new subscription, as retained messages."""
@@ -91,7 +92,7 @@ class SystemTopics:
         self._update_loads()
         receivers = {topic: found for topic in self._topics if (found := self._receivers(topic))}
         before, behind = self._figures, self._behind
-        self._figures, self._behind = self._measure() if receivers else {}, set()
+        self._figures, self._behind = self._measure() if receivers else {}, {*self._suspended}
         for topic, sessions in receivers.items():
             for session, (retain, identifiers) in sessions.items():
                 if self._figures[topic] != before.get(topic) or session in behind:

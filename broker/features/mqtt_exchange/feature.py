@@ -87,7 +87,8 @@ class MqttExchange(TopicFeature):
         wrote that position before any later record of the sessions.
         """
         mqtt = self._topic.features.get(Mqtt)
-        self._follow(self._topic.log.end_ordinal if mqtt is None else mqtt.store.routed_ordinal)
+        ordinal = None if mqtt is None else mqtt.stored_ordinal
+        self._follow(self._topic.log.end_ordinal if ordinal is None else ordinal)
 
     def policies_changed(self) -> None:
         self._follow(self._topic.log.end_ordinal)

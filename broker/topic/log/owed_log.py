@@ -22,6 +22,7 @@ class OwedLog:
     def __init__(self, log: TopicLog) -> None:
         self._log = log
         self._lost: set[int] = set()
+        self._has_reported = False
 
     @property
     def state(self) -> OwedRuns:
@@ -136,4 +137,21 @@ class OwedLog:
         if not self._log.managed.record.compaction.erased_below:
             return entries
         marked = await self._log.compacted_blocks.without_erased([*entries])
-        return [one.without(other.removed) for one, other in zip(entries, marked, strict=True)]
+        left = [one.without(other.removed) for one, other in zip(entries, marked, strict=True)]
+        self._report_uncompacted(
+            [x for x, y in zip(entries, left, strict=True) if x.kept != y.kept]
+        )
+        return left
+
+    def _report_uncompacted(self, erased: list[CompactedEntry]) -> None:
+        """Warn of erased copies that are older than the first compaction, and so may be current."""
+        run = self._log.compacted_run
+        if run and erased and erased[0].first_ordinal < run.start and not self._has_reported:
+            self._has_reported = True
+            _log.warning(
+                "%s: the policy compaction_max_lag_ms has erased the messages before %d that"
+                " offline clients were still owed; retention had deleted them from the log, so"
+                " compaction cannot tell which of them were replaced",
+                self._log.managed.record.name,
+                run.start,
+            )

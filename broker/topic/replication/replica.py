@@ -15,6 +15,7 @@ from broker.peers.directory import PeerDirectory
 from broker.schemas.registry import SchemaRegistry
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import Compactor
+from broker.topic.feature import TopicFeatures
 from broker.topic.log.epoch_gate import UntilReached
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
@@ -86,6 +87,7 @@ class ReplicatedTopic(Protocol):
     log: TopicLog
     schedule: Schedule
     compactor: Compactor
+    features: TopicFeatures
     publish_gate: PublishGate
     meters: Meters
     closing: bool

@@ -105,3 +105,34 @@ async def test_a_session_goes_on_if_its_messages_were_moved_since(cluster, is_co
         await publisher.publish("a", b"new")
     async with connected("s", **mqtt.PERSISTENT) as subscriber:
         assert await subscriber.payloads() == [b"new"]
+
+
+@pytest.mark.parametrize("is_log_cut", [False, True])
+async def test_the_log_supplies_the_retained_messages_of_a_lost_state_ledger(cluster, is_log_cut):
+    def connected():
+        return mqtt.connected(cluster.brokers[BROKER].mqtt_address)
+
+    async with connected() as publisher:
+        topic = cluster.brokers[BROKER].broker.registry.get("persistent://public/default/mqtt")
+        await publisher.publish("old", b"not retained")
+        await topic.log.managed.roll()
+        await publisher.publish("removed", b"1", b"", retain=True)
+        await publisher.publish("a", b"before", retain=True)
+        backup = await cluster.backup()
+        await publisher.publish("b", b"since", retain=True)
+        await topic.state.compact()
+        if is_log_cut:
+            await topic.truncate(topic.log.managed.record.oldest_ledger)
+        await eventually(lambda: not topic.log.managed.doomed_ledgers)
+    for bookie in cluster.bookies.values():
+        bookie.garbage._absent_for_s = 0
+        await bookie.garbage.collect()  # only notes what is absent
+        await bookie.garbage.collect()
+
+    await cluster.restore(backup)
+
+    async with connected() as subscriber:
+        await subscriber.subscribe("#")
+        await subscriber.publish("b", b"end")
+        assert await subscriber.payloads() == [b"before"]
+        assert await subscriber.payloads(2) == [b"since", b"end"]

@@ -174,6 +174,20 @@ async def test_erasure_reaches_the_copies(fleet):
     assert [one.messages for one in fleet.cluster.topic.owed.runs.state.runs] == [1]
 
 
+async def test_erasing_copies_that_compaction_has_not_seen_is_reported(fleet, caplog):
+    await fleet.publish("lamp", b"secret")
+    await fleet.publish("lamp", b"deleted", qos=0)  # nobody is owed it, so no trace of it remains
+    assert await fleet.maintain() == [1]
+    await fleet.set(compaction_max_lag_ms=3_600_000)
+    await fleet.publish("other", b"1")
+
+    await fleet.admin.topics.compact(TOPIC)
+    await eventually(lambda: not fleet.cluster.topic.compactor.is_running)
+
+    assert await fleet.rest_of("lamp", "lamp") == []
+    assert caplog.text.count("has erased the messages before 4 that offline clients") == 1
+
+
 async def test_the_log_stays_while_the_copy_cannot_be_written(fleet, monkeypatch):
     async def refuse(*_arguments):
         raise TimeoutError
