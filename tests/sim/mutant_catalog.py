@@ -1772,6 +1772,26 @@ CATALOG: tuple[Mutant, ...] = (
         workload="mqtt",
     ),
     _mutant(
+        "mqtt_aborted_delivered",
+        "T12: a message is queued before its transaction ends, and so also if that is aborted",
+        (
+            "broker/features/mqtt/deferring.py",
+            "if self._is_open(one.first_ordinal)}",
+            "if False}",
+        ),
+        workload="mqtt_transactions",
+    ),
+    _mutant(
+        "mqtt_deferred_not_stored",
+        "T12: a deferred message is not stored, so the next owner does not know it",
+        (
+            "broker/features/mqtt/deferring.py",
+            "Deferred(session.id, *fields), session.is_durable)",
+            "Deferred(session.id, *fields), False)",
+        ),
+        workload="mqtt_transactions",
+    ),
+    _mutant(
         "mqtt_forwarded_before_stored",
         "T11: the position passes messages that their queues have not stored yet",
         (

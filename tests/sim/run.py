@@ -36,6 +36,7 @@ WORKLOADS = (
     "queues",
     "mqtt",
     "mqtt_exchange",
+    "mqtt_transactions",
     "half_messages",
     "restores",
 )

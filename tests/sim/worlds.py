@@ -10,6 +10,7 @@ from tests.sim.kafka.share_world import ShareWorld
 from tests.sim.kafka.world import KafkaWorld
 from tests.sim.log_world import LogWorld
 from tests.sim.mqtt.exchange_world import MqttExchangeWorld
+from tests.sim.mqtt.transaction_world import MqttTransactionWorld
 from tests.sim.mqtt.world import MqttWorld
 from tests.sim.pulsar.world import PulsarWorld
 from tests.sim.queues.world import QueueWorld
@@ -48,6 +49,8 @@ def build(
         return QueueWorld(seed, keep_trace)
     if workload == "mqtt_exchange" or (workload is None and seed % 90 == 76):
         return MqttExchangeWorld(seed, keep_trace)
+    if workload == "mqtt_transactions" or (workload is None and seed % 90 == 46):
+        return MqttTransactionWorld(seed, keep_trace)
     if workload == "mqtt" or (workload is None and seed % 30 == 16):
         return MqttWorld(seed, keep_trace)
     if workload == "half_messages" or (workload is None and seed % 60 == 52):
