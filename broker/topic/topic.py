@@ -340,6 +340,10 @@ class Topic:
             self._expiry_timer.check_soon()
             self.replication.messages_stored()
 
+    async def expect_copy(self, producer_name: str) -> None:
+        """Let the features prepare for a peer's batch, before it is stored."""
+        await self.features.expect_copy(producer_name, self._site.level())
+
     def entry_stored(self, size_bytes: int) -> None:
         """Handle an entry that was appended to the log because its delayed messages became due.
 

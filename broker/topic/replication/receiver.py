@@ -233,7 +233,7 @@ class Receiver:
 
     async def _append(self, copy: pb.Copy, *, ids_went_back: bool) -> None:
         header, state = check(copy.batch), self._replica.state
-        await self._topic.features.expect_copy(header.producer_name, self._replica.site.level())
+        await self._topic.expect_copy(header.producer_name)
         count, delayed = header.count, header.delayed
         ledger = state.ledger_of(self._copied(copy, delayed=delayed).origin)
         if delayed:

@@ -15,7 +15,6 @@ from broker.peers.directory import PeerDirectory
 from broker.schemas.registry import SchemaRegistry
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import Compactor
-from broker.topic.feature import TopicFeatures
 from broker.topic.log.epoch_gate import UntilReached
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
@@ -87,7 +86,6 @@ class ReplicatedTopic(Protocol):
     log: TopicLog
     schedule: Schedule
     compactor: Compactor
-    features: TopicFeatures
     publish_gate: PublishGate
     meters: Meters
     closing: bool
@@ -99,6 +97,8 @@ class ReplicatedTopic(Protocol):
     def is_draining(self) -> bool: ...
 
     def refuse_if_closing(self) -> None: ...
+
+    async def expect_copy(self, producer_name: str) -> None: ...
 
     def entry_stored(self, size_bytes: int) -> None: ...
 
