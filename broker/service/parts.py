@@ -47,7 +47,7 @@ from broker.features.groups.requests import OffsetRequests
 from broker.features.groups.share_requests import ShareRequests
 from broker.features.mqtt.context import MqttContext, MqttCounters
 from broker.features.mqtt.feature import Mqtt
-from broker.features.mqtt.link_acceptor import accept_mqtt_link
+from broker.features.mqtt.links.link_acceptor import accept_mqtt_link
 from broker.features.mqtt.requests import MqttRequests
 from broker.features.mqtt_exchange.exchange_session import accept_exchange_link
 from broker.features.mqtt_exchange.feature import MqttExchange

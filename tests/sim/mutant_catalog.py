@@ -1659,7 +1659,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_packet_id_only_in_memory",
         "T2: the next owner does not know the packet ids of stored messages",
         (
-            "broker/features/mqtt/routing.py",
+            "broker/features/mqtt/dispatch/routing.py",
             "heading.packet_id, True), publisher.is_durable",
             "heading.packet_id, True), False",
         ),
@@ -1669,7 +1669,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_sent_before_durable",
         "T3: events are sent before the changes that they rest on are durable",
         (
-            "broker/features/mqtt/journal.py",
+            "broker/features/mqtt/state/journal.py",
             "            self._waiting.append([outgoing])\n",
             "            self._waiting.append([])\n            _send(outgoing)\n",
         ),
@@ -1679,7 +1679,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_lagging_session_trimmed",
         "T4: retention does not keep what a lagging session has yet to match",
         (
-            "broker/features/mqtt/store.py",
+            "broker/features/mqtt/state/session.py",
             "ordinals.append(self.lagging_from)",
             "pass",
         ),
@@ -1699,7 +1699,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_will_published_again",
         "T5: a new owner does not notice that the log has a will",
         (
-            "broker/features/mqtt/routing.py",
+            "broker/features/mqtt/dispatch/routing.py",
             'self._journal.change(publisher.opened._replace(will=b""))',
             "pass",
         ),
@@ -1709,7 +1709,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_clean_session_only_in_memory",
         "T6: the next owner does not know the subscriptions and messages of a clean session",
         (
-            "broker/features/mqtt/store.py",
+            "broker/features/mqtt/state/session.py",
             "return self.attached is not None or self.opened.expiry_s > 0",
             "return self.opened.expiry_s > 0",
         ),
@@ -1719,7 +1719,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_resume_acknowledges_unsent",
         "T6: a message in flight counts as acknowledged although it has not reached its broker",
         (
-            "broker/features/mqtt/delivery.py",
+            "broker/features/mqtt/dispatch/delivery.py",
             "elif session.deliveries[packet_id] <= request.delivery:",
             "else:",
         ),
@@ -1729,7 +1729,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_resume_sends_again",
         "T6: a resumed connection is sent the messages that it already has",
         (
-            "broker/features/mqtt/delivery.py",
+            "broker/features/mqtt/dispatch/delivery.py",
             "        for packet_id in [*session.in_flight]:\n",
             "        for packet_id in ():\n",
         ),
@@ -1739,7 +1739,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_resume_repeats_qos_0",
         "T6: a publish with QoS 0 is repeated although the previous owner may have stored it",
         (
-            "broker/features/mqtt/linked_connection.py",
+            "broker/features/mqtt/links/linked_connection.py",
             "return not event.message.qos or (",
             "return (",
         ),
@@ -1775,7 +1775,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_aborted_delivered",
         "T12: a message is queued before its transaction ends, and so also if that is aborted",
         (
-            "broker/features/mqtt/deferring.py",
+            "broker/features/mqtt/dispatch/deferring.py",
             "if self._is_open(one.first_ordinal)}",
             "if False}",
         ),
@@ -1785,7 +1785,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_deferred_not_stored",
         "T12: a deferred message is not stored, so the next owner does not know it",
         (
-            "broker/features/mqtt/deferring.py",
+            "broker/features/mqtt/dispatch/deferring.py",
             "Deferred(session.id, *fields), session.is_durable)",
             "Deferred(session.id, *fields), False)",
         ),
@@ -1835,7 +1835,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_member_keeps_shared_messages",
         "T9: an offline member keeps the messages of its shared subscription",
         (
-            "broker/features/mqtt/delivery.py",
+            "broker/features/mqtt/dispatch/delivery.py",
             "if ready and group.id in self._store.stranded and",
             "if False and",
         ),
@@ -1845,7 +1845,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_qos_2_taken_back",
         "T9: a shared subscription takes back a message that was sent with QoS 2",
         (
-            "broker/features/mqtt/store.py",
+            "broker/features/mqtt/state/store.py",
             "one.group == group.id and one.qos == 1",
             "one.group == group.id",
         ),
@@ -1855,7 +1855,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_taken_back_only_in_memory",
         "T9: the next owner does not know that messages were taken back",
         (
-            "broker/features/mqtt/delivery.py",
+            "broker/features/mqtt/dispatch/delivery.py",
             "group.id, left.last_packet_id))",
             "group.id, left.last_packet_id), False)",
         ),
@@ -1865,7 +1865,7 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_missed_messages_not_copied",
         "T10: the copy lacks what a lagging session has yet to match",
         (
-            "broker/features/mqtt/owed.py",
+            "broker/features/mqtt/dispatch/owed.py",
             "found.ordinal in queued or self._is_missed(found)",
             "found.ordinal in queued",
         ),
@@ -1874,7 +1874,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "mqtt_queued_messages_not_copied",
         "T10: the copy lacks the messages in the sessions' queues",
-        ("broker/features/mqtt/owed.py", "queued.update(session.ordinals)", "pass"),
+        ("broker/features/mqtt/dispatch/owed.py", "queued.update(session.ordinals)", "pass"),
         workload="mqtt",
     ),
     _mutant(

@@ -15,14 +15,15 @@ from typing import Final
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.context import MqttContext
-from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Connect, Event
-from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Journal, RemoteConnection
-from broker.features.mqtt.publishes import Publishes
+from broker.features.mqtt.publishing.intake import Intake
+from broker.features.mqtt.publishing.publishes import Publishes
 from broker.features.mqtt.reasons import Reason, reason_of
-from broker.features.mqtt.records import Attached, Opened
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.state.journal import Journal, RemoteConnection
+from broker.features.mqtt.state.records import Attached, Opened
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.subscribing import Subscribing
 from magnetar.abridge import quoted
 from magnetar.errors import MagnetarError

@@ -9,18 +9,18 @@ from typing import Final, NoReturn
 
 from broker.cluster.links.link_pb2 import Open
 from broker.cluster.links.session import LinkSession
-from broker.features.mqtt.broker_link import BrokerLink
 from broker.features.mqtt.clients import Clients
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.dispatch.delivery import Delivery
+from broker.features.mqtt.dispatch.routing import Routing
 from broker.features.mqtt.events_pb2 import Event, Events
-from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Journal
+from broker.features.mqtt.links.broker_link import BrokerLink
+from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import HandedOff
 from broker.features.mqtt.retained.storage import RetainedStorage
-from broker.features.mqtt.routing import Routing
-from broker.features.mqtt.store import MqttStore
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.records import HandedOff
+from broker.features.mqtt.state.store import MqttStore
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
 from metadata.levels import MQTT_FLEETS

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from broker.features.mqtt import records
 from broker.features.mqtt.context import MqttContext
-from broker.features.mqtt.records import MqttChanged
+from broker.features.mqtt.state import records
+from broker.features.mqtt.state.records import MqttChanged
+from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.stats import Behind, mqtt_stats, sessions_behind
-from broker.features.mqtt.store import MqttStore
 from broker.topic.feature import TopicFeature
 from broker.topic.retention.holds import Hold, HoldKind
 from broker.topic.retention.owed import Owed
@@ -99,7 +99,7 @@ class Mqtt(TopicFeature):
         return sessions_behind(self.store, self._topic.log.gaps, self._topic.owed.runs)
 
     def owed(self) -> Owed:
-        from broker.features.mqtt.owed import OwedToSessions  # late, like the coordinator
+        from broker.features.mqtt.dispatch.owed import OwedToSessions  # late, like the coordinator
 
         self.open_coordinator().write_position()
         return OwedToSessions(self._topic.name, self.store, self._context.clock.wall_ms())

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.reserved_topics import is_reserved
+from broker.features.mqtt.publishing.reserved_topics import is_reserved
 from magnetar.entry import Columns, EntryView, WireProtocol, encode_batch
 from magnetar.entry.headers import TAG_PROPERTY
 from magnetar.entry.layout import Flag

@@ -13,7 +13,7 @@ from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link import LinkContext
 from broker.cluster.links.server import LinkServer
 from broker.features.context import RequestContext
-from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason
 from magnetar.mqtt_filters import (
     DEFAULT_TOPIC,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cache
 from typing import NamedTuple
 
-from broker.features.mqtt.store import MqttStore
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.owed_log import OwedLog
 from magnetar.admin.topic_values import MqttStats
 from metadata.gaps import Gaps

@@ -7,14 +7,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from broker.features.mqtt.context import MqttContext
-from broker.features.mqtt.delivery import Delivery
+from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Event, Filter
-from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import Ended, Opened, Queued, Subscribed, Unsubscribed
 from broker.features.mqtt.retained.limit import uses_runs
-from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
+from broker.features.mqtt.state.journal import Journal, RemoteConnection
+from broker.features.mqtt.state.records import Ended, Opened, Queued, Subscribed, Unsubscribed
+from broker.features.mqtt.state.session import GROUP_PREFIX, MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.system_topics import SystemTopics
 from magnetar.abridge import quoted
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share

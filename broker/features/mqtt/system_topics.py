@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from broker.features.mqtt.context import MqttContext
-from broker.features.mqtt.delivery import WINDOW_BYTES, Delivery
+from broker.features.mqtt.dispatch.delivery import WINDOW_BYTES, Delivery
 from broker.features.mqtt.events_pb2 import Event, Filter, Message
-from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.messages import OVERHEAD_BYTES
-from broker.features.mqtt.reserved_topics import SYSTEM_PREFIX
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.publishing.reserved_topics import SYSTEM_PREFIX
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from magnetar import __version__
 from magnetar.mqtt_filters import covers
 

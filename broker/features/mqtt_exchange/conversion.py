@@ -8,7 +8,7 @@ from itertools import accumulate
 from typing import Final
 
 from broker.features.mqtt.events_pb2 import Message as MqttMessage
-from broker.features.mqtt.reserved_topics import is_reserved
+from broker.features.mqtt.publishing.reserved_topics import is_reserved
 from broker.features.queues.routing.message import (
     MAX_TTL_MS,
     Fields,

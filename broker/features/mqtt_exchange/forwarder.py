@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from broker.api.requests import OffsetOutOfRange
 from broker.features.mqtt.messages import heading_at, with_content
-from broker.features.mqtt.records import PRODUCER_PREFIX
+from broker.features.mqtt.state.records import PRODUCER_PREFIX
 from broker.features.mqtt_exchange.conversion import routing_key_of, to_exchange
 from broker.features.queues.backlogs import QueueBacklogs
 from broker.features.queues.context import QueueContext

@@ -10,7 +10,7 @@ from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.connection import TenantUse
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event
-from broker.features.mqtt.link import MqttLink
+from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.mqtt.fields import Properties, Property, varint_at

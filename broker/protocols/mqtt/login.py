@@ -8,9 +8,9 @@ from broker.access.rules import CONSUME, PRODUCE
 from broker.api.connection import RevocableSession
 from broker.api.refusal import Refusal
 from broker.api.requests import NotPermitted, Principal
+from broker.features.mqtt.publishing.reserved_topics import is_reserved, reserved_refusal
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.requests import Rights
-from broker.features.mqtt.reserved_topics import is_reserved, reserved_refusal
 from broker.protocols.credentials import ConnectionCredentials, password_header
 from broker.protocols.mqtt.packets import V5, Login
 from broker.service.broker import Broker

@@ -24,14 +24,14 @@ MUTANTS = (
     mutant(
         "offline_session_gets_qos_0",
         "a session with a long backlog gets the QoS 0 messages of its time offline",
-        f"{FEATURE}/skipped.py",
+        f"{FEATURE}/state/skipped.py",
         "return bisect_right(bounds, ordinal) % 2 == 1",
         "return False",
     ),
     mutant(
         "new_owner_drops_the_fleet",
         "a change of owner ends all connections",
-        f"{FEATURE}/link.py",
+        f"{FEATURE}/links/link.py",
         "if connection.state is State.NOT_RESUMABLE:",
         "if True:",
     ),
@@ -45,7 +45,7 @@ MUTANTS = (
     mutant(
         "expired_message_is_sent",
         "a waiting message does not expire",
-        f"{FEATURE}/delivery.py",
+        f"{FEATURE}/dispatch/delivery.py",
         "0 < stored.expires_ms <= self._clock.wall_ms()",
         "False",
         WAITING,

@@ -6,7 +6,8 @@ from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Iterator
 
-from broker.features.mqtt.records import (
+from broker.features.mqtt.retained.keys import Pattern
+from broker.features.mqtt.state.records import (
     Missing,
     MqttChange,
     ReadEnded,
@@ -14,9 +15,8 @@ from broker.features.mqtt.records import (
     RetainedSent,
     SentAhead,
 )
-from broker.features.mqtt.retained.keys import Pattern
-from broker.features.mqtt.skipped import MAX_BOUNDS, Skipped
-from broker.features.mqtt.topic_tree import TopicTree
+from broker.features.mqtt.state.skipped import MAX_BOUNDS, Skipped
+from broker.features.mqtt.state.topic_tree import TopicTree
 
 
 class Position:

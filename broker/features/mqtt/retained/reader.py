@@ -16,9 +16,14 @@ from typing import Final, NamedTuple, NoReturn
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.events_pb2 import Message
-from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.messages import Stored
-from broker.features.mqtt.records import (
+from broker.features.mqtt.retained.keys import Pattern, after, has_wildcard, key_of
+from broker.features.mqtt.retained.positions import Position, Positions
+from broker.features.mqtt.retained.runs import Row
+from broker.features.mqtt.retained.storage import RETRY_S, RetainedStorage
+from broker.features.mqtt.retained.table import NotLoaded, Place
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.records import (
     Missing,
     Queued,
     ReadEnded,
@@ -26,13 +31,9 @@ from broker.features.mqtt.records import (
     RetainedSent,
     SentAhead,
 )
-from broker.features.mqtt.retained.keys import Pattern, after, has_wildcard, key_of
-from broker.features.mqtt.retained.positions import Position, Positions
-from broker.features.mqtt.retained.runs import Row
-from broker.features.mqtt.retained.storage import RETRY_S, RetainedStorage
-from broker.features.mqtt.retained.table import NotLoaded, Place
-from broker.features.mqtt.skipped import is_skipped
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.skipped import is_skipped
+from broker.features.mqtt.state.store import MqttStore
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop

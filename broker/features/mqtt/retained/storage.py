@@ -14,7 +14,6 @@ from dataclasses import replace
 from typing import Final, NoReturn
 
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.journal import Journal
 from broker.features.mqtt.retained.limit import Shares, uses_runs
 from broker.features.mqtt.retained.runs import (
     PAGE_KEYS,
@@ -27,7 +26,8 @@ from broker.features.mqtt.retained.runs import (
     take_lowest,
 )
 from broker.features.mqtt.retained.table import Place, Recent, index_bytes
-from broker.features.mqtt.store import MqttStore
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.holes import LOST
 from ledger.managed_log import ManagedLog
 from magnetar.concurrency.together import all_done

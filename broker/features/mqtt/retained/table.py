@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from broker.features.mqtt.records import Retained
 from broker.features.mqtt.retained.keys import SEPARATOR, Pattern, after, key_of, topic_of
 from broker.features.mqtt.retained.runs import PAGE_KEYS, Page, Row, Run, hash_of
+from broker.features.mqtt.state.records import Retained
 from metadata.retained import NO_RETAINED, RetainedLedgers
 
 OVERHEAD_BYTES: Final = 300

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.feature import Mqtt
-from broker.features.mqtt.records import Retained
+from broker.features.mqtt.state.records import Retained
 from metadata.ledgers import LedgerRepository
 from server.tools.fsck import all_topics
 from tests.broker.peers.sites import eventually

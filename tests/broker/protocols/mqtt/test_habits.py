@@ -7,7 +7,7 @@ import pytest
 from broker.api.refusal import Refusal
 from broker.features.mqtt.events_pb2 import Event, Message
 from broker.features.mqtt.feature import Mqtt
-from broker.features.mqtt.linked_connection import LinkedConnection
+from broker.features.mqtt.links.linked_connection import LinkedConnection
 from broker.protocols.mqtt.aliases import MAX_ALIASED_CHARACTERS
 from broker.protocols.mqtt.connection import MAX_PENDING_BYTES
 from broker.protocols.mqtt.fields import Reader, binary

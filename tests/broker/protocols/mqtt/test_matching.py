@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.features.mqtt.events_pb2 import Event, Message
-from broker.features.mqtt.topic_tree import TopicTree
+from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
 from broker.settings import MqttLimits

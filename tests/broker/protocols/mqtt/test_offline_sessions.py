@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.features.mqtt.skipped import MAX_BOUNDS, from_ordinal, is_skipped, with_bound
+from broker.features.mqtt.state.skipped import MAX_BOUNDS, from_ordinal, is_skipped, with_bound
 from broker.settings import MqttLimits
 from tests.broker.protocols.mqtt.raw import PERSISTENT
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from broker.features.mqtt.records import Retained
 from broker.features.mqtt.retained.keys import Pattern, key_of, topic_of
 from broker.features.mqtt.retained.runs import Page, Row, Run, RunBuilder, summaries_in
 from broker.features.mqtt.retained.table import NotLoaded, Recent, RetainedTable
+from broker.features.mqtt.state.records import Retained
 from magnetar.errors import CorruptRecord
 from metadata.retained import RetainedRun
 from tests.broker.protocols.mqtt.test_matching import FILTERS, TOPICS, matches

@@ -2,8 +2,8 @@
 
 import pytest
 
+from broker.features.mqtt.dispatch.routing import Routing
 from broker.features.mqtt.feature import Mqtt
-from broker.features.mqtt.routing import Routing
 from broker.settings import MqttLimits
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will

@@ -18,8 +18,8 @@ from broker.features.groups.api import (
     SubscribedTopic,
     Wanted,
 )
-from broker.features.mqtt import records as mqtt
-from broker.features.mqtt.store import MqttStore
+from broker.features.mqtt.state import records as mqtt
+from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt_exchange.records import Forwarded
 from broker.features.queues.records import LeasesChanged, QueueSet
 from broker.features.queues.routing.policies import Defaults, Policy

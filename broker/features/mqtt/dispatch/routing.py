@@ -14,13 +14,14 @@ from typing import Final
 
 from broker.api.requests import OffsetOutOfRange
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.deferring import Deferring
-from broker.features.mqtt.delivery import Delivery
-from broker.features.mqtt.journal import Journal
-from broker.features.mqtt.matching import Found, copy_for, matches, messages_in
-from broker.features.mqtt.records import Lagging, Received, Retained, Skipping
-from broker.features.mqtt.skipped import is_skipped
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.dispatch.deferring import Deferring
+from broker.features.mqtt.dispatch.delivery import Delivery
+from broker.features.mqtt.dispatch.matching import Found, copy_for, matches, messages_in
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.records import Lagging, Received, Retained, Skipping
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.skipped import is_skipped
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.errors import MagnetarError

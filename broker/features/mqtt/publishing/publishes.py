@@ -10,19 +10,20 @@ from functools import partial
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.events_pb2 import Event, Message
-from broker.features.mqtt.intake import Intake
-from broker.features.mqtt.journal import Journal, RemoteConnection
-from broker.features.mqtt.reasons import Reason, reason_of
-from broker.features.mqtt.records import Received, Retained
-from broker.features.mqtt.reserved_topics import (
+from broker.features.mqtt.publishing.intake import Intake
+from broker.features.mqtt.publishing.reserved_topics import (
     asks_for_delay,
     delay_refusal,
     is_reserved,
     reserved_refusal,
 )
+from broker.features.mqtt.reasons import Reason, reason_of
 from broker.features.mqtt.retained.keys import key_of
 from broker.features.mqtt.retained.limit import RetainedLimit
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.state.journal import Journal, RemoteConnection
+from broker.features.mqtt.state.records import Received, Retained
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.on_done import OnDone
 from magnetar.abridge import quoted
 from magnetar.errors import MagnetarError

@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from broker.features.mqtt.context import MqttHost
 from broker.features.mqtt.events_pb2 import Event, Events
-from broker.features.mqtt.records import Acknowledged, MqttChange, records_of
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.state.records import Acknowledged, MqttChange, records_of
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from magnetar.errors import MagnetarError
 
 ACKNOWLEDGEMENT_DELAY_S: Final = 0.05

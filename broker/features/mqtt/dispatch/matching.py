@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import Stored, heading_at, with_content
-from broker.features.mqtt.records import PRODUCER_PREFIX, Queued, Subscribed
-from broker.features.mqtt.store import MqttSession, Subscribers
-from broker.features.mqtt.topic_tree import TopicTree
+from broker.features.mqtt.state.records import PRODUCER_PREFIX, Queued, Subscribed
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import Subscribers
+from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported

@@ -10,10 +10,11 @@ from typing import Final
 
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.events_pb2 import Event
-from broker.features.mqtt.journal import Journal, RemoteConnection
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.records import (
+from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
+from broker.features.mqtt.state.journal import Journal, RemoteConnection
+from broker.features.mqtt.state.records import (
     Acknowledged,
     KeptQueued,
     QueueCleared,
@@ -22,8 +23,8 @@ from broker.features.mqtt.records import (
     Sent,
     TakenBack,
 )
-from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
-from broker.features.mqtt.store import GROUP_PREFIX, MqttSession, MqttStore
+from broker.features.mqtt.state.session import GROUP_PREFIX, MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConsumerBusy

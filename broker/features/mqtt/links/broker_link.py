@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.events_pb2 import Event, Events
-from broker.features.mqtt.journal import RemoteConnection
 from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.state.journal import RemoteConnection
 
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, NoReturn
 from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import encode_messages, size_of
-from broker.features.mqtt.records import PRODUCER_PREFIX
+from broker.features.mqtt.state.records import PRODUCER_PREFIX
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.own_producer import OwnProducer, take_batch
 from magnetar.concurrency.waiters import Waiters

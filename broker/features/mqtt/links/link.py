@@ -14,7 +14,7 @@ from broker.api.refusal import Refusal
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from broker.features.mqtt.events_pb2 import Event, Events
-from broker.features.mqtt.linked_connection import LinkedConnection, MqttClient, State
+from broker.features.mqtt.links.linked_connection import LinkedConnection, MqttClient, State
 from broker.features.mqtt.reasons import Reason
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError

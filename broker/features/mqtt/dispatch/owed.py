@@ -6,11 +6,11 @@ from bisect import bisect_left
 from collections.abc import Hashable, Iterable
 from typing import Final, NamedTuple
 
-from broker.features.mqtt.matching import Found, messages_in
-from broker.features.mqtt.records import Subscribed
-from broker.features.mqtt.skipped import Skipped, is_skipped
-from broker.features.mqtt.store import MqttStore
-from broker.features.mqtt.topic_tree import TopicTree
+from broker.features.mqtt.dispatch.matching import Found, messages_in
+from broker.features.mqtt.state.records import Subscribed
+from broker.features.mqtt.state.skipped import Skipped, is_skipped
+from broker.features.mqtt.state.store import MqttStore
+from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.runtime.clock import yield_to_loop
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cache
 
-from broker.features.mqtt.delivery import Delivery
-from broker.features.mqtt.journal import Journal
-from broker.features.mqtt.records import Decided, Deferred, Queued
-from broker.features.mqtt.store import MqttSession, MqttStore
+from broker.features.mqtt.dispatch.delivery import Delivery
+from broker.features.mqtt.state.journal import Journal
+from broker.features.mqtt.state.records import Decided, Deferred, Queued
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.transaction_state import TransactionState
 

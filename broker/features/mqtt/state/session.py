@@ -1,0 +1,175 @@
+"""The stored state of one session."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from itertools import chain
+from typing import Final
+
+from broker.features.mqtt.retained.positions import Position, Positions
+from broker.features.mqtt.state.records import (
+    Attached,
+    Deferred,
+    KeptQueued,
+    Lagging,
+    MqttChange,
+    Numbered,
+    Opened,
+    Queued,
+    Received,
+    Released,
+    Sent,
+    Skipping,
+    Subscribed,
+    TakenBack,
+)
+from broker.features.mqtt.state.skipped import Skipped
+
+GROUP_PREFIX: Final = "\0"
+"""Begins the client id of a shared subscription's own session. No client can have such an id."""
+_NO_READS: Final[Mapping[str, Position]] = {}
+
+
+class MqttSession:
+    """The stored state of one client id, or of one shared subscription."""
+
+    __slots__ = (
+        "attached",
+        "checked_filters",
+        "deferred",
+        "deliveries",
+        "id",
+        "in_flight",
+        "is_stalled",
+        "lagging_from",
+        "last_delivery",
+        "last_packet_id",
+        "missed",
+        "opened",
+        "queue",
+        "received",
+        "retained",
+        "shares",
+        "skipped",
+        "subscriptions",
+        "was_taken_from",
+    )
+
+    def __init__(self, opened: Opened) -> None:
+        self.id = opened.session
+        self.opened = opened
+        self.subscriptions: dict[str, Subscribed] = {}
+        self.shares: dict[str, None] = {}
+        """The filters of those subscriptions that are shared."""
+        self.checked_filters: tuple[str, ...] | None = None
+        """The granted filters that are known to cover all its subscriptions. It is not stored."""
+        self.queue: deque[Queued] = deque()
+        self.in_flight: dict[int, Queued | None] = {}
+        """The sent messages by packet id. A released one is None."""
+        self.received: set[int] = set()
+        self.retained: Positions | None = None
+        """None unless it is reading retained messages, or has some in flight."""
+        self.lagging_from: int | None = None
+        self.missed: int | None = None
+        """How many messages it is owed from `lagging_from` on, if this owner has counted them."""
+        self.deferred: dict[int, Deferred] = {}
+        """By ordinal, its messages of open transactions."""
+        self.is_stalled = False
+        """Whether it lags, and cannot go on until a transaction ends."""
+        self.skipped: Skipped = ()
+        self.was_taken_from = False
+        self.attached: Attached | None = None
+        self.deliveries: dict[int, int] = {}
+        """The number of each message in flight, by packet id; see `Attached`."""
+        self.last_packet_id = self.last_delivery = 0
+
+    @property
+    def is_persistent(self) -> bool:
+        return self.opened.expiry_s > 0
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the next owner must know its subscriptions and its messages."""
+        return self.attached is not None or self.opened.expiry_s > 0
+
+    @property
+    def reading(self) -> Mapping[str, Position]:
+        """The unfinished reads of retained messages, by their filters."""
+        return _NO_READS if self.retained is None else self.retained.by_filter
+
+    def forget_retained(self, packet_id: int) -> None:
+        """Forget the topic of a retained message that will not be sent again, if it is one."""
+        if self.retained is not None:
+            self.retained.in_flight.pop(packet_id, None)
+            self.retained = self.retained or None
+
+    @property
+    def share(self) -> str:
+        """The filter of the shared subscription that this is, or "" for a client's session."""
+        client_id = self.opened.client_id
+        return client_id[1:] if client_id.startswith(GROUP_PREFIX) else ""
+
+    @property
+    def can_catch_up(self) -> bool:
+        return self.lagging_from is not None and not self.is_stalled
+
+    @property
+    def ordinals(self) -> list[int]:
+        """The log's messages that are in flight, queued or deferred."""
+        if not (self.queue or self.in_flight):
+            return [*self.deferred]
+        pending = chain(filter(None, self.in_flight.values()), self.queue)
+        return [one.ordinal for one in pending if not one.is_retained_copy] + [*self.deferred]
+
+    @property
+    def floor(self) -> int | None:
+        """The first ordinal that this session needs, if any."""
+        ordinals = self.ordinals
+        if self.lagging_from is not None:
+            ordinals.append(self.lagging_from)
+        return min(ordinals) if ordinals else None
+
+    def keeps(self, queued: Queued | None) -> bool:
+        """Return whether the next owner must know a message, if only to give it to its group."""
+        if queued is None:
+            return self.is_durable
+        if not queued.qos:
+            return isinstance(queued, KeptQueued)
+        return self.is_durable or queued.group > 0
+
+    def snapshot(self) -> Iterator[MqttChange]:
+        yield self.opened
+        for packet_id, queued in self.in_flight.items():
+            if self.keeps(queued):
+                yield from (
+                    (queued, Sent(self.id, packet_id)) if queued else [Released(self.id, packet_id)]
+                )
+        yield from filter(self.keeps, self.queue)
+        if self.attached is not None:
+            yield self.attached
+            yield from (Numbered(self.id, one, self.deliveries[one]) for one in self.in_flight)
+            yield Numbered(self.id, 0, self.last_delivery)
+        if not self.is_durable:
+            return
+        yield from self.subscriptions.values()
+        if self.retained is not None:
+            yield from self.retained.snapshot(self.id)
+        yield from (Received(self.id, one, True) for one in sorted(self.received))
+        if self.lagging_from is not None:
+            yield Lagging(self.id, True, self.lagging_from)
+        yield from self.deferred.values()
+        yield from (Skipping(self.id, one) for one in self.skipped)
+        if self.was_taken_from:
+            yield TakenBack(self.id, 0, self.last_packet_id)
+
+    def is_attached_to(self, link: int, connection: int) -> bool:
+        """Return whether this connection of a broker's link may resume the session."""
+        attached = self.attached
+        return attached is not None and (attached.link, attached.connection) == (link, connection)
+
+    def attach(self, change: Attached) -> None:
+        if not self.is_attached_to(change.link, change.connection):
+            self.deliveries = {one: number for number, one in enumerate(self.in_flight, 1)}
+            self.last_delivery = len(self.in_flight)
+        self.attached = change
