@@ -246,7 +246,7 @@ ROWS: Final = (
     ),
     Row(
         "mqtt-rate", "100 MQTT devices publish with QoS 1 to a subscriber, beside Mosquitto",
-        Kind.FEATURE, (Target("of_mosquitto", minimum=0.5),), runs=1,
+        Kind.FEATURE, (Target("of_mosquitto", minimum=0.6),), runs=1,
     ),
     Row(
         "takeover", "the owner of 1,000 active topics is killed, beside the last release",
