@@ -1693,6 +1693,11 @@ CATALOG: tuple[Mutant, ...] = (
             "(busy := self._busy.get(wanted.client_id)) is not None:",
             "busy := None:",
         ),
+        (
+            "broker/features/mqtt/clients.py",
+            "self._successors.pop(session, ()):\n            self.handle(*waiting)",
+            "self._successors.pop(session, ()):\n            self._connect(*waiting)",
+        ),
         workload="mqtt",
     ),
     _mutant(

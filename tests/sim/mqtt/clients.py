@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
@@ -283,6 +283,17 @@ class Resident(Device):
         super().__init__(world, name)
         self._last_will: int | None = None
         self._left_s = 0.0
+        self._last: dict[str, int] = {}
+        self._sent_before: dict[str, int] | None = None
+        """While it is subscribed, how many messages each topic had at the SUBACK."""
+
+    def missing(self) -> Iterator[str]:
+        if (before := self._sent_before) is None:
+            return
+        for topic, numbers in self.history.acknowledged.items():
+            last = max(numbers, default=-1)
+            if topic in before and last >= before[topic] and last > self._last.get(topic, -1):
+                yield f"T6 {last} of {topic} has not reached {self.name}"
 
     async def visit(self, broker: str) -> None:
         history, now_s = self.history, self.world.loop.time
@@ -303,12 +314,17 @@ class Resident(Device):
                     history.violations.append(f"T6 {broker} has disconnected {self.name}: {error}")
                 raise
             finally:
-                self._left_s = now_s()
+                self._left_s, self._sent_before = now_s(), None
 
     async def _read_all(self, raw: Raw) -> None:
-        last: dict[str, int] = {}
+        last = self._last = {}
         in_use: set[int] = set()
         await raw.subscribe("data/#", qos=2)
+        self._sent_before = {
+            (topic := f"data/{one.name}/{qos}"): one._sent[topic]
+            for one in self.world.publishers
+            for qos in (1, 2)
+        }
         while True:
             while raw.messages:
                 one = raw.messages.popleft()
@@ -326,7 +342,11 @@ class Resident(Device):
                 if kind == Event.PUBREL:
                     in_use.discard(packet_id)
                     raw.send(Event.PUBCOMP, packet_id)
-            await raw.read()
+            try:
+                async with asyncio.timeout(TIMEOUT_S):
+                    await raw.read()
+            except TimeoutError:  # its broker may have lost its power
+                raw.writer.write(packet(Event.PINGREQ << 4, b""))
 
     def _check_order(self, topic: str, number: int, last: dict[str, int]) -> None:
         before, qos = last.get(topic, number - 1), int(topic[-1])

@@ -69,7 +69,8 @@ class MqttWorld(ClusterWorld):
         self.visitor = Visitor(self, "visitor")
         mortals = [Mortal(self, f"m{n}") for n in range(2)]
         self.clients = [*self.publishers, *self.subscribers, self.visitor, *mortals]
-        self.clients += [Resident(self, f"r{n}") for n in range(2)]
+        self.residents = [Resident(self, f"r{n}") for n in range(2)]
+        self.clients += self.residents
         self.sensor, self.dashboard = Sensor(self, "sensor"), Dashboard(self, "dashboard")
         self.clients += [self.sensor, self.dashboard]
 
@@ -96,6 +97,8 @@ class MqttWorld(ClusterWorld):
 
     async def drain(self) -> None:
         await until_none(self.mqtt.missing)
+        for resident in self.residents:
+            await until_none(resident.missing)
 
     async def check(self) -> None:
         """Kill all brokers. Their successors must repeat nothing, and keep what is retained."""
