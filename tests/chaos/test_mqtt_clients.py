@@ -25,6 +25,7 @@ def test_nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published(tmp_path,
         zookeeper.start()
         stack.callback(zookeeper.kill)
         options = {"metadata_url": f"zk://{zookeeper.address}/a", "brokers": 3, "mqtt": True}
+        options["broker_options"] = ["--set", "mqtt.reconnect_timeout_s=10"]
         cluster = stack.enter_context(ProcessCluster(tmp_path / "cluster", **options))
         admin = stack.enter_context(sync.Client(cluster.service_url)).admin
         admin.topics.create("mqtt")
@@ -64,6 +65,7 @@ def test_nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published(tmp_path,
         written.set()
         until(lambda: not any(one.is_alive() for one in threads[:2]))
         until(lambda: all(sent[qos] - 1 in received(f"qos{qos}") for qos in sent))
+        until(lambda: received("will"))  # after mqtt.reconnect_timeout_s
 
         print(f"sent {sent}; QoS 1 repeated {len(received('qos1')) - sent[1]}")
         assert [*dict.fromkeys(received("qos1"))] == [*range(sent[1])]
