@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -24,6 +24,11 @@ $(installed): pyproject.toml constraints.txt scripts/setup
 bytecode: $(installed)
 	@$(python) -m compileall -q $(packages)
 
+# pytest compiles the tests in its own way. Without its cache, each worker would repeat that.
+# The run that follows reports any error.
+test-bytecode: bytecode
+	@env -u PYTHONDONTWRITEBYTECODE $(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
+
 demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
 	@$(python) -m demo
 
@@ -38,7 +43,7 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 	@$(python) $< $@ || echo "the browser tests are skipped without axe-core" >&2
 
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
-	@$(MAKE) --no-print-directory --jobs 2 types bytecode zookeeper .cache/axe.js lint
+	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode zookeeper .cache/axe.js lint
 	@$(python) -m pytest -n 4 --dist loadfile -m "not slow and not extended"
 
 test-extended: bytecode .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`

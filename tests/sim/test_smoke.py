@@ -65,7 +65,15 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repea
 
 
 @pytest.mark.timeout(200)
-@pytest.mark.parametrize(("seed", "workload"), [(20, "transactions"), (16, "mqtt")])
+@pytest.mark.parametrize(
+    ("seed", "workload"),
+    [
+        (20, "transactions"),
+        (16, "mqtt"),
+        pytest.param(46, "mqtt_transactions", marks=pytest.mark.extended),
+        pytest.param(76, "mqtt_exchange", marks=pytest.mark.extended),
+    ],
+)
 def test_a_seed_of_a_workload_is_clean(seed: int, workload: str) -> None:
     run = run_seeds("--seeds", "1", "--seed", str(seed))
 

@@ -220,7 +220,9 @@ async def test_a_message_group_waits_for_its_leased_or_failed_message(nodes, raw
     assert bodies(await raw.take("t")) == [b"a2"]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    "seed", [1, *(pytest.param(x, marks=pytest.mark.extended) for x in (0, 2))]
+)
 @limits(max_attempts=1_000)
 async def test_message_groups_stay_in_order_through_failures_moves_and_growth(
     raw, at_owner, sdk, seed
