@@ -100,7 +100,7 @@ class Fetch:
         self._wait_s = min(max(request.max_wait_ms, 0) / 1000, MAX_WAIT_S)
         self._ready = ready
         self._size_bytes = self.messages = 0
-        self.has_error = self._is_full = self._has_full_partition = False
+        self.has_waited = self.has_error = self._is_full = self._has_full_partition = False
 
     async def run(self, reads: Sequence[Read]) -> None:
         """Fill in the results of the reads, waiting for records as long as the request allows."""
@@ -115,6 +115,7 @@ class Fetch:
                         retry_s = loop.time() + await self._read_ready()
                         if self._is_complete or loop.time() >= deadline_s:
                             break
+                        self.has_waited = True
                         with suppress(TimeoutError):
                             async with asyncio.timeout_at(min(retry_s, deadline_s)):
                                 await ready.event.wait()
@@ -265,9 +266,18 @@ class Fetches:
                 else:
                     reads.append(Read(fetcher, wanted, result, ready))
         await fetch.run(reads)
+        if fetch.has_waited and self._client.broker.access.on:
+            await self._withhold_forbidden(topics)
         size_bytes = sum(len(one.result.records or b"") for one in reads)
         self._client.traffic.count_out(fetch.messages, size_bytes)
         return FetchResponse(_throttle_ms(reads), topics=topics)
+
+    async def _withhold_forbidden(self, topics: list[FetchedTopic]) -> None:
+        """Authorize the topics with records again, since rights can end while a fetch waits."""
+        for topic in (x for x in topics if any(one.records for one in x.partitions)):
+            if (refusal := await self._refusal(topic.name, "")) is not None:
+                code = code_of(refusal, READING)
+                topic.partitions = [FetchedPartition(x.index, code) for x in topic.partitions]
 
     async def list_offsets(self, request: ListOffsetsRequest) -> ListOffsetsResponse:
         """Return each partition's earliest or latest offset, or the offset for a time."""

@@ -113,6 +113,32 @@ async def test_a_connection_that_only_reads_ends_with_its_user(made, tmp_path):
             await eventually(lambda: raw.fetch("t"), "closed")
 
 
+async def test_a_waiting_fetch_gets_no_record_after_its_right_has_ended(node):
+    await grant(node, "reader", ["consume"], namespace=SALES)
+    async with (
+        logged_in(node, "reader") as waiting,
+        logged_in(node, "reader") as other,
+        logged_in(node, "boss") as boss,
+        client(node, "boss") as sdk,
+    ):
+
+        async def fetch_ends_with(code: int) -> bool:
+            return (await other.fetch("t")).error == code
+
+        await eventually(lambda: fetch_ends_with(0))
+        fetching = asyncio.create_task(waiting.fetch("t", wait_ms=30_000))
+        await eventually(
+            lambda: node.broker.registry.get(f"persistent://{SALES}/t-partition-0").fetcher.waiting
+        )
+        await sdk.admin.permissions.revoke("reader", namespace=SALES)
+        await eventually(lambda: fetch_ends_with(Code.TOPIC_AUTHORIZATION_FAILED))
+
+        assert not (await boss.produce("t", batch(b"secret"))).error
+
+        result = await fetching
+        assert (result.error, bytes(result.records)) == (Code.TOPIC_AUTHORIZATION_FAILED, b"")
+
+
 async def test_without_a_login_nothing_is_served_and_frames_are_small(node):
     async with connected(node.kafka_address) as raw, connected(node.kafka_address) as large:
         assert not (await raw.call(cluster.ApiVersionsRequest())).error
