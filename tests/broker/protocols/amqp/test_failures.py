@@ -543,6 +543,8 @@ async def test_a_rejected_message_without_a_dead_letter_exchange_is_counted(clus
 
 async def test_an_unused_follower_does_not_create_the_hidden_topic_again(cluster, raw):
     router, sdk = cluster.nodes[0].broker.parts.router, await cluster.sdk()
+    await raw.delete("q")  # its owner would use the follower
+    assert router._followers
 
     await sdk.admin.topics.delete("__exchanges", force=True, allow_internal=True)
 
