@@ -18,6 +18,7 @@ from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
     InvalidArgument,
     LedgerError,
+    NotOwner,
     OperationTimeout,
     PartitionNotFound,
     ResourceInUse,
@@ -105,9 +106,8 @@ class TopicLifecycle:
     ) -> None:
         task = self._registry.end(topic, self._delete(topic, error, keeps_limits))
         if task is None:
-            topic.refuse_if_closing()
-        else:
-            await shield(task)
+            raise NotOwner(f"this broker is closing {topic.name}; look up the topic's owner again")
+        await shield(task)
 
     async def _delete(self, topic: Topic, error: type[TopicNotFound], keeps_limits: bool) -> None:
         mine = topic.log.managed.owner

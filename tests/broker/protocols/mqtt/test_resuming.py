@@ -9,6 +9,7 @@ import pytest
 from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
+from magnetar.errors import NotOwner, TopicNotFound
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
@@ -301,3 +302,23 @@ async def test_beside_an_older_broker_clients_reconnect_without_a_will(cluster, 
     assert await one.closed() == 0x8B
     await cluster.client("a")
     assert not await wills_of(watcher)
+
+
+async def test_a_deletion_during_a_hand_off_is_not_reported_as_done_without_effect(cluster):
+    await cluster.client()
+    topic, broker = cluster.topic, cluster.owner.broker
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    async def hand_off() -> None:
+        has_begun.set()
+        await may_end.wait()
+
+    coordinator(cluster).hand_off = hand_off
+    unloading = asyncio.create_task(broker.unload(topic))
+    await has_begun.wait()
+    try:
+        with pytest.raises(NotOwner):
+            await broker.parts.topic_lifecycle._end(topic, TopicNotFound)
+    finally:
+        may_end.set()
+        await unloading
