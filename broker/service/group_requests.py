@@ -1,6 +1,6 @@
 """Applies the policies of RocketMQ's consumer groups to the request of a member.
 
-The topic's owner does this, so that all members switch at the same moment.
+Each partition's owner does this, so that its members switch at the same moment.
 """
 
 from __future__ import annotations

@@ -63,12 +63,12 @@ class Membership:
         self.stopping = False
         """True once the broker has begun to stop, or another broker has taken its id."""
         self.draining = False
-        self.on_draining: Callable[[], None] = lambda: None
-        """Called when the broker begins to drain."""
         """Whether the broker is draining, that is, moving all its topics to other brokers.
 
         The flag is kept when the broker reconnects to the metadata store. A restart clears it.
         """
+        self.on_draining: Callable[[], None] = lambda: None
+        """Called when the broker begins to drain."""
         self._unreachable_bookies: tuple[str, ...] = ()
         self._changing = asyncio.Lock()
         self.task: asyncio.Task[None] | None = None

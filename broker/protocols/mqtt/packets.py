@@ -242,7 +242,7 @@ class Codec:
     # --- encoding
 
     def encode(self, event: Event, properties: Properties | None = None) -> bytes:
-        """Encode an event. A PUBLISH must be sent exactly if it fits into `max_packet_bytes`."""
+        """Encode an event. The caller must send each PUBLISH that fits into `max_packet_bytes`."""
         kind = event.kind
         if kind == Event.PUBLISH:
             return self._encode_publish(event)
