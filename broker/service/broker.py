@@ -122,6 +122,7 @@ class Broker:
         self.mqtt = parts.mqtt_requests
         self.transaction_router = parts.transaction_router
         self.inventory = parts.inventory
+        self.stored_states = parts.stored_states
         self.tenant_usage = parts.tenant_usage
         self.history = parts.history
         self.departures = parts.departures

@@ -68,6 +68,7 @@ from broker.service.monitoring.departures import Departures
 from broker.service.monitoring.history import BrokerHistory
 from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.ledger_census import LedgerCensus
+from broker.service.monitoring.stored_states import StoredStates
 from broker.service.monitoring.tenant_usage import TenantUsageExchange
 from broker.service.redrives import Redrives
 from broker.topic.compaction.compactor import CompactionContext
@@ -436,6 +437,13 @@ class BrokerParts:
         rate = settings.limits.administration.inventory_reads_per_second
         self.inventory = TopicInventory(
             store, self.directory, settings.broker_id, clock, rate, self.registry.is_loading_many
+        )
+        self.stored_states = StoredStates(
+            self.inventory,
+            self.ownership,
+            TopicRepository(store),
+            context.ledgers,
+            self.features.records,
         )
         self.tenant_usage = TenantUsageExchange(
             UsageReports(store),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from typing import NamedTuple
 
+from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.owed_log import OwedLog
 from magnetar.admin.topic_values import MqttStats
@@ -19,25 +21,35 @@ class Behind(NamedTuple):
     messages: int
 
 
-def sessions_behind(store: MqttStore, gaps: Gaps, copies: OwedLog) -> list[Behind]:
-    """Return the session that needs the oldest message, and another if that one is owed more.
+def sessions_owed(
+    store: MqttStore, stored_from: Callable[[int], int]
+) -> Iterator[tuple[MqttSession, int]]:
+    """Yield each session and shared subscription, with the number of messages that it is owed.
 
-    For a session that began to lag at an earlier owner, the count is an upper bound.
+    `stored_from` counts the routed messages from an ordinal on. For a session that began to lag at
+    an earlier owner, that gives an upper bound.
     """
-
-    @cache
-    def stored_from(ordinal: int) -> int:
-        in_log = gaps.count(max(ordinal, copies.below), store.routed_ordinal)
-        return copies.messages_from(ordinal) + in_log
-
-    slowest = largest = None
+    stored_from = cache(stored_from)
     for session in store.sessions.values():
-        if (floor := session.floor) is None:
-            continue
         messages = len(session.queue) + len(session.in_flight) + len(session.deferred)
         if session.lagging_from is not None:
             missed = session.missed
             messages += stored_from(session.lagging_from) if missed is None else missed
+        yield session, messages
+
+
+def stored_from(store: MqttStore, gaps: Gaps, copies: OwedLog, ordinal: int) -> int:
+    """Return how many routed messages a loaded topic has from an ordinal on."""
+    in_log = gaps.count(max(ordinal, copies.below), store.routed_ordinal)
+    return copies.messages_from(ordinal) + in_log
+
+
+def sessions_behind(store: MqttStore, gaps: Gaps, copies: OwedLog) -> list[Behind]:
+    """Return the session that needs the oldest message, and another if that one is owed more."""
+    slowest = largest = None
+    for session, messages in sessions_owed(store, partial(stored_from, store, gaps, copies)):
+        if (floor := session.floor) is None:
+            continue
         if slowest is None or floor < slowest.floor:
             slowest = Behind(session.share or session.opened.client_id, floor, messages)
         if largest is None or messages > largest.messages:

@@ -34,6 +34,7 @@ Modules, in reading order:
 - `connections`: lists and closes the connections of clients
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages
+- `paging`: searches, sorts and pages the lists that span all brokers
 - `places`: converts message ids and seek positions
 - `limits`: size limits and timeouts
 """

@@ -79,6 +79,7 @@ class Diagnosis:
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
         found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
+        found += (one for report in reports for one in report.findings)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
             is_partial = bool(silent.brokers) or any(

@@ -12,7 +12,7 @@ from broker.service.administration.search.values import (
 )
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.usage import TopicUsage
-from magnetar.admin.inspection_values import MessageTrace
+from magnetar.admin.inspection_values import Finding, MessageTrace
 from magnetar.admin.topic_values import TopicStats
 from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
@@ -33,6 +33,8 @@ class Symptoms:
     omitted_topics: int = 0
     """The number of further topics that are blocked, or have a backlog and no consumer."""
     refusals: tuple[Refusal, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    """What the broker's features know, and the statistics of topics do not show."""
 
 
 class Inspection(Protocol):

@@ -34,7 +34,7 @@ from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.topic import Topic
-from magnetar.admin.inspection_values import MessageTrace
+from magnetar.admin.inspection_values import Finding, MessageTrace
 from magnetar.admin.topic_values import Blocked, TopicStats
 from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
@@ -103,8 +103,9 @@ class LocalInspection:
 
     async def symptoms(self, topic: str) -> Symptoms:
         broker, refusals = self._broker, await self._refusals(topic)
+        findings = tuple(await self._findings(topic))
         if topic:
-            return Symptoms(refusals=refusals)
+            return Symptoms(refusals=refusals, findings=findings)
         await broker.inventory.settle()
         now_ms = self._clock.wall_ms()
         ranked: list[tuple[tuple[int, int], Suspect]] = [
@@ -126,7 +127,15 @@ class LocalInspection:
         worst = heapq.nlargest(MAX_SUSPECTS, ranked, key=lambda one: one[0])
         stats = await asyncio.gather(*(self._stats(one) for _, one in worst))
         certain = sum(rank[0] >= _UNATTENDED for rank, _ in ranked)
-        return Symptoms(tuple(stats), max(certain - MAX_SUSPECTS, 0), refusals)
+        return Symptoms(tuple(stats), max(certain - MAX_SUSPECTS, 0), refusals, findings)
+
+    async def _findings(self, topic: str) -> list[Finding]:
+        """Return what this broker's features know about one topic, or about all.
+
+        Each source returns only what the principal may see, and at most `MAX_SUSPECTS` findings.
+        """
+        found: list[Finding] = []
+        return found
 
     async def _stats(self, topic: Suspect) -> TopicStats:
         """Return the statistics that the rules use."""

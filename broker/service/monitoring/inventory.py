@@ -29,7 +29,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopic
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topic_generations import TopicGenerations
-from metadata.topics import TopicRecord, TopicRepository
+from metadata.topics import Owner, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
 
 READS_AT_ONCE: Final = 32
@@ -56,6 +56,8 @@ class InventoryTopic:
     unloaded: UnloadedState | None = None
     stored_bytes: int = 0
     """The sizes in its record, which omit the ledgers that are being written."""
+    owner: Owner | None = None
+    """Its current or last owner."""
 
 
 @dataclass(eq=False, slots=True)
@@ -288,7 +290,9 @@ class TopicInventory:
             runs = [*record.schedule_runs, record.compaction.run, *record.compaction.owed.runs]
             in_log += sum(one.size_bytes for one in record.retained.runs)
             stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
-            self._set_known(node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes))
+            self._set_known(
+                node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes, record.owner)
+            )
         names = [f"{node.name}-partition-{number}" for number in range(partitions)]
         self._set_children(node, names, self._topic_node)
 

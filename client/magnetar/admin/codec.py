@@ -7,14 +7,17 @@ checks that the names match.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields
+from functools import cache, partial
+from operator import attrgetter
 from types import UnionType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message
 
 from magnetar.abridge import abridged
+from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest
 from magnetar.admin.topic_values import Where
 from magnetar.admin.values import PolicyValue
 from magnetar.enums import ConsumerType, InitialPosition
@@ -29,74 +32,107 @@ MAX_TABLE_CHARACTERS = 128 << 10
 Value = TypeVar("Value")
 
 
-_HINTS: dict[type, dict[str, Any]] = {}
-
-
-def _hints(kind: type[Any]) -> dict[str, Any]:
-    found = _HINTS.get(kind)
-    if found is None:
-        hints = get_type_hints(kind)
-        found = _HINTS[kind] = {field.name: hints[field.name] for field in fields(kind)}
-    return found
+_Write = Callable[[Any, Any], None]
+_Read = Callable[[Any], Any]
+_SCALARS = (str, int, float, bool, bytes)
 
 
 def fill(message: Any, value: Any) -> None:
     """Copy the fields of a dataclass into its protobuf message."""
-    for name, hint in _hints(type(value)).items():
-        found = getattr(value, name)
-        if found is None:
+    for name, write in _writers(type(value)):  # type: ignore[arg-type]
+        if (found := getattr(value, name)) is None:
             continue
-        if get_origin(hint) is dict:
-            setattr(message, name, table_text(found))
-        elif get_origin(hint) is Mapping:
-            target = getattr(message, name)
-            for key, item in found.items():
-                if get_args(hint)[1] is str:
-                    target[key] = item
-                else:
-                    target[key].CopyFrom(policy_message(item))
-        elif get_origin(hint) is tuple:
-            repeated = getattr(message, name)
-            for item in found:
-                if isinstance(item, str | int):
-                    repeated.append(item)
-                else:
-                    fill(repeated.add(), item)
-        elif hint == PolicyValue:
-            getattr(message, name).CopyFrom(policy_message(found))
-        elif isinstance(found, ConsumerType):
-            setattr(message, name, broker_pb2.SubscriptionType.Value(str(found.value).upper()))
-        elif isinstance(found, str | int | float | bytes):
+        if write is None:
             setattr(message, name, found)
         else:
-            getattr(message, name).SetInParent()
-            fill(getattr(message, name), found)
+            write(message, found)
 
 
 def read(kind: type[Value], message: Any) -> Value:
     """Build a dataclass of type `kind` from its protobuf message."""
-    return kind(**{name: _read_field(hint, message, name) for name, hint in _hints(kind).items()})
+    return kind(**{name: get(message) for name, get in _readers(kind)})  # type: ignore[arg-type]
 
 
-def _read_field(hint: Any, message: Any, name: str) -> Any:
-    found = getattr(message, name)
+def _hints(kind: type[Any]) -> dict[str, Any]:
+    hints = get_type_hints(kind)
+    return {field.name: hints[field.name] for field in fields(kind)}
+
+
+@cache
+def _writers(kind: type[Any]) -> list[tuple[str, _Write | None]]:
+    """Return how to write each field, or None if it is assigned. Long lists need this speed."""
+    return [
+        (name, None if hint in _SCALARS else partial(_fill_field, name, hint))
+        for name, hint in _hints(kind).items()
+    ]
+
+
+@cache
+def _readers(kind: type[Any]) -> list[tuple[str, _Read]]:
+    return [
+        (name, attrgetter(name) if hint in _SCALARS else partial(_read_field, name, hint))
+        for name, hint in _hints(kind).items()
+    ]
+
+
+def _fill_field(name: str, hint: Any, message: Any, found: Any) -> None:
+    origin = get_origin(hint)
+    if origin is dict:
+        setattr(message, name, table_text(found))
+    elif origin is Mapping:
+        target = getattr(message, name)
+        for key, item in found.items():
+            if get_args(hint)[1] is str:
+                target[key] = item
+            else:
+                target[key].CopyFrom(policy_message(item))
+    elif origin is tuple:
+        repeated = getattr(message, name)
+        for item in found:
+            if isinstance(item, str | int):
+                repeated.append(item)
+            else:
+                fill(repeated.add(), item)
+    elif hint == PolicyValue:
+        getattr(message, name).CopyFrom(policy_message(found))
+    elif isinstance(found, ConsumerType):
+        setattr(message, name, broker_pb2.SubscriptionType.Value(str(found.value).upper()))
+    elif isinstance(found, str | int | float | bytes):
+        setattr(message, name, found)
+    else:
+        getattr(message, name).SetInParent()
+        fill(getattr(message, name), found)
+
+
+def _read_field(name: str, hint: Any, message: Any) -> Any:
+    found, origin = getattr(message, name), get_origin(hint)
     if hint == PolicyValue:
         return policy_of(found)
-    if get_origin(hint) is UnionType and type(None) in get_args(hint):
+    if origin is UnionType and type(None) in get_args(hint):
         if not message.HasField(name):
             return None
         hint = next(one for one in get_args(hint) if one is not type(None))
-    if get_origin(hint) is dict:
+        origin = get_origin(hint)
+    if origin is dict:
         return table_of(found)
-    if get_origin(hint) is tuple:
+    if origin is tuple:
         item = get_args(hint)[0]
         return tuple(found) if item in (str, int) else tuple(read(item, one) for one in found)
-    if get_origin(hint) is Mapping:
+    if origin is Mapping:
         is_text = get_args(hint)[1] is str
         return {key: item if is_text else policy_of(item) for key, item in found.items()}
     if hint is ConsumerType:
         return ConsumerType(broker_pb2.SubscriptionType.Name(found).lower())
     return read(hint, found) if isinstance(found, Message) else found
+
+
+def page_message(page: PageRequest) -> pb.PageRequest:
+    return pb.PageRequest(search=page.search, sort=page.sort, offset=page.offset, limit=page.limit)
+
+
+def page_of(message: pb.PageRequest) -> PageRequest:
+    """Convert a page from protobuf. Raises InvalidArgument."""
+    return PageRequest(message.search, message.sort, message.offset, message.limit or DEFAULT_LIMIT)
 
 
 def table_text(table: Mapping[str, Any] | None) -> str:

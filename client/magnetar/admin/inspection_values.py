@@ -104,6 +104,22 @@ class MessageTrace:
 
 
 @dataclass(frozen=True, slots=True)
+class Subject:
+    """What a finding is about, apart from a topic or subscription.
+
+    Attributes:
+        kind: `"group"`, `"queue"`, `"exchange"`, `"device"`, `"transactions"`, `"user"` or
+            `"tenant"`. Later releases may add more.
+        namespace: Its namespace as tenant/namespace, or empty if it has none.
+        name: Its name.
+    """
+
+    kind: str
+    namespace: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
 class Finding:
     """A problem that `diagnose` has found.
 
@@ -118,6 +134,7 @@ class Finding:
             command shows the details instead.
         topic: The full name of the affected topic, or empty.
         subscription: The affected subscription, or empty.
+        subject: The affected group, queue, device or other subject, or None.
     """
 
     severity: str
@@ -128,3 +145,4 @@ class Finding:
     command: str = ""
     topic: str = ""
     subscription: str = ""
+    subject: Subject | None = None

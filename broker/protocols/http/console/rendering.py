@@ -19,6 +19,7 @@ from broker.protocols.http.console.payloads import FORMATS, payload_of
 from broker.service.doctor.findings import counted, duration, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
+from magnetar.admin.inspection_values import Subject
 from magnetar.escapes import escaped, escaped_text
 
 MAX_VALUE_CHARACTERS: Final = 120
@@ -55,6 +56,7 @@ class Templates:
         environment.globals.update(
             url=_url,
             here=_here,
+            subject_url=_subject_url,
             payload_of=payload_of,
             first=lambda mapping, count: list(islice(mapping.items(), count)),
             FORMATS=FORMATS,
@@ -103,6 +105,16 @@ def _sentence(value: str) -> Markup:
 
 def _url(page: str, /, **query: object) -> Markup:
     return escape(url(page, **query))
+
+
+def _subject_url(subject: Subject) -> Markup:
+    """Return the address of the page that shows a finding's subject."""
+    if subject.kind == "tenant":
+        return _url("tenant", tenant=subject.name)
+    if subject.kind == "transactions":
+        search = {"transactions-filter": subject.name}
+        return _url(subject.kind, namespace=subject.namespace, **search)
+    return _url(subject.kind, namespace=subject.namespace, name=subject.name)
 
 
 @pass_context

@@ -97,6 +97,14 @@ class Trace(Model):
     warnings: list[str]
 
 
+class Subject(Model):
+    """The group, queue, device or other subject of a finding."""
+
+    kind: str
+    namespace: str
+    name: str
+
+
 class Finding(Model):
     """A problem, with its effect, its remedy and a command."""
 
@@ -108,6 +116,7 @@ class Finding(Model):
     command: str
     topic: str
     subscription: str
+    subject: Subject | None
 
 
 def _match(message: StoredMessage) -> Match:

@@ -1,4 +1,8 @@
-"""Pagination. The body stays a plain list, and the `Link` header points to the next page."""
+"""Pagination.
+
+In Pulsar's lists the body stays a plain list, and the `Link` header points to the next page. The
+lists that span all brokers take a `PageQuery`, and have a `PageInfo` in their body.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,29 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from broker.protocols.http.rest.models import Page
+from broker.protocols.http.rest.models import Count, Model, Page
+from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest
+
+
+class PageQuery(Model):
+    """Selects one page of a list. A leading `-` in `sort` means descending order."""
+
+    search: str = ""
+    sort: str = ""
+    offset: Count = 0
+    limit: Count = DEFAULT_LIMIT
+
+    def request(self) -> PageRequest:
+        """Return the page. Raises InvalidArgument."""
+        return PageRequest(self.search, self.sort, self.offset, self.limit)
+
+
+class PageInfo(Model):
+    """The number of all rows and of matching ones, and why a broker's rows are missing."""
+
+    total: int
+    matching: int
+    unanswered: dict[str, str]
 
 
 class Listed(NamedTuple):

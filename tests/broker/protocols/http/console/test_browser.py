@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -11,71 +10,20 @@ import pytest
 from broker.protocols.http.console import message_pages
 from broker.protocols.http.console.page import url
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import (
     PASSWORD,
     World,
-    in_process,
     in_processes,
     namespace_of,
     tenant_of,
 )
-from tests.broker.protocols.http.rest.world import token_of
-from tests.browser import AXE, Browser, chromium
-from tests.programs import needs, skip_for
+from tests.programs import needs
 
 pytestmark = needs("chromedriver")
 extended = pytest.mark.extended
 DIALOG = "//dialog[@open]"
 MATCHES = "return document.querySelectorAll('#matches > li').length"
-
-
-class User:
-    """Checks each page that it sees for script errors and accessibility problems."""
-
-    def __init__(self, browser: Browser) -> None:
-        self.browser = browser
-
-    async def sees(self, text: str, within: str = "//main") -> None:
-        found = await self.browser.find(f'{within}[contains(normalize-space(), "{text}")]')
-        assert found, await self.browser.text()
-        assert await self.browser.accessibility_problems() == []
-        assert await self.browser.script_errors() == []
-
-    async def follow(self, text: str, within: str = "") -> None:
-        await self.browser.click(f'{within}//a[normalize-space() = "{text}"]')
-
-    async def press(self, text: str, within: str = "") -> None:
-        await self.browser.click(f'{within}//button[normalize-space() = "{text}"]')
-
-    async def enter(self, label: str, text: str) -> None:
-        await self.browser.type(f'//label[starts-with(normalize-space(), "{label}")]/*', text)
-
-    async def sign_in(self, world: World, role: str, page: str = "", **query: str) -> None:
-        await self.browser.open(world.consoles[0] + url(page, **query))
-        await self.enter("Token", token_of(role))
-        await self.press("Sign in with a token")
-        await self.sees(f"Signed in as {role}", "//header")
-
-    async def mark_page(self) -> None:
-        await self.browser.run("window.isMarked = true")
-
-    async def has_reloaded(self) -> bool:
-        return await self.browser.run("return !window.isMarked")
-
-
-@pytest.fixture
-async def user() -> AsyncIterator[User]:
-    if not AXE.exists():
-        skip_for("axe-core")
-    async with chromium() as browser:
-        await browser.look(1280, 900, "light")
-        yield User(browser)
-
-
-@pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
-    async with in_process(tmp_path) as made:
-        yield made
 
 
 async def test_a_topic_is_created_and_its_message_found_and_traced(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from html import unescape
@@ -17,6 +17,7 @@ from yarl import URL
 
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
+from broker.node import BrokerNode
 from broker.protocols.http.console.page import url
 from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
@@ -116,6 +117,8 @@ class Visitor:
 class World:
     consoles: list[str]
     client: Client
+    nodes: Sequence[BrokerNode] = ()
+    """The brokers, if they run in this process."""
 
     @asynccontextmanager
     async def visitor(self, role: str) -> AsyncIterator[Visitor]:
@@ -170,7 +173,7 @@ def _root(service_url: str) -> Client:
 
 
 @asynccontextmanager
-async def in_process(folder: Path) -> AsyncIterator[World]:
+async def in_process(folder: Path, **settings: object) -> AsyncIterator[World]:
     """Run two brokers and three bookies in this process."""
     (folder / "users").write_text(f"root:{hash_of(PASSWORD)}\n")
     access = replace(enforced(folder), users_file=str(folder / "users"))
@@ -191,12 +194,12 @@ async def in_process(folder: Path) -> AsyncIterator[World]:
             await bookie.start()
             stack.push_async_callback(bookie.stop)
         nodes = [
-            await stack.enter_async_context(made.broker(name, access=access))
+            await stack.enter_async_context(made.broker(name, access=access, **settings))
             for name in ("b1", "b2")
         ]
         client = await stack.enter_async_context(_root(f"magnetar://{nodes[0].address}"))
         await client.admin.policies.set({"ensemble_size": 2, "write_quorum": 2, "ack_quorum": 2})
-        yield World([f"http://{one.admin_address}/console/" for one in nodes], client)
+        yield World([f"http://{one.admin_address}/console/" for one in nodes], client, nodes)
 
 
 @asynccontextmanager

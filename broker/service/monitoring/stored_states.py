@@ -1,0 +1,143 @@
+"""Reads what features have stored in topics that no broker has loaded.
+
+The state ledger is read without fencing, so no broker becomes the topic's owner. After an owner's
+crash, its last changes may be missing until the topic is loaded again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+
+from broker.cluster.ownership.ownership import Ownership
+from broker.service.monitoring.inventory import InventoryTopic, TopicInventory
+from broker.topic.state.record_format import RecordFormat
+from broker.topic.state.record_table import RecordTable
+from ledger.driver import LedgerStore
+from ledger.state_log import ReadAhead, StateLog
+from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import yield_to_loop
+from metadata.topics import TopicRecord, TopicRepository
+
+READS_AT_ONCE: Final = 16
+READ_TIMEOUT_S: Final = 3.0
+"""How long one call reads. What it has read is cached, so the next call gets further."""
+MAX_CACHED_BYTES: Final = 64 << 20
+"""The size of the records whose summaries are cached. The least recently used ones go first."""
+ENTRY_BYTES: Final = 256
+"""What a summary counts for apart from its records."""
+RECORDS_PER_TURN: Final = 1_000
+
+Summary = TypeVar("Summary")
+Summarize = Callable[[TopicRecord, Sequence[Any]], Summary]
+"""Takes a topic's record, and its state records of one format, oldest first."""
+
+_log = logging.getLogger(__name__)
+
+
+class Summaries(NamedTuple, Generic[Summary]):
+    """A summary for each topic, and the names of the topics that could not be read."""
+
+    by_topic: dict[str, Summary]
+    unread: list[str]
+
+    @property
+    def problem(self) -> str:
+        """Why the summaries are incomplete, or ""."""
+        if not self.unread:
+            return ""
+        return f"it has not read {len(self.unread):,} unloaded topics yet, such as {self.unread[0]}"
+
+
+class _Cached(NamedTuple):
+    listed: InventoryTopic
+    summary: object
+    size_bytes: int
+
+
+class StoredStates:
+    """Summarizes the state of those unloaded topics that this broker's inventory has."""
+
+    def __init__(
+        self,
+        inventory: TopicInventory,
+        ownership: Ownership,
+        topics: TopicRepository,
+        ledgers: LedgerStore,
+        records: RecordTable,
+    ) -> None:
+        self._inventory = inventory
+        self._ownership = ownership
+        self._topics = topics
+        self._ledgers = ledgers
+        self._records = records
+        self._slots = asyncio.Semaphore(READS_AT_ONCE)
+        self._cache: dict[tuple[str, object], _Cached] = {}
+        self._cached_bytes = 0
+
+    async def unloaded(self) -> list[InventoryTopic]:
+        """Return this broker's share of the topics that had an owner, and are not loaded now."""
+        await self._inventory.settle()
+        return [
+            one
+            for one in self._inventory.topics()
+            if one.owner and (one.unloaded or not self._ownership.registration_of(one.owner))
+        ]
+
+    async def summaries(
+        self, topics: Iterable[InventoryTopic], records: RecordFormat, summarize: Summarize[Summary]
+    ) -> Summaries[Summary]:
+        """Summarize topics that `unloaded` has returned. A summary is shared; do not change it.
+
+        It is cached by `summarize`, which must be the same object in each call, until the topic
+        is loaded again.
+        """
+        found, missing = dict[str, Summary](), list[InventoryTopic]()
+        for one in topics:
+            cached = self._cache.get(key := (one.name, summarize))
+            if cached is not None and cached.listed == one:
+                self._cache[key] = self._cache.pop(key)
+                found[one.name] = cast(Summary, cached.summary)
+            else:
+                missing.append(one)
+
+        async def read(topic: InventoryTopic) -> None:
+            try:
+                async with self._slots:
+                    found[topic.name] = await self._read(topic, records, summarize)
+            except MagnetarError as error:
+                _log.info("%s: its stored state could not be read: %r", topic.name, error)
+
+        try:
+            async with asyncio.timeout(READ_TIMEOUT_S):
+                await asyncio.gather(*map(read, missing))
+        except TimeoutError:
+            _log.info("the stored state of some topics was not read within %g s", READ_TIMEOUT_S)
+        return Summaries(found, [one.name for one in missing if one.name not in found])
+
+    async def _read(
+        self, topic: InventoryTopic, records: RecordFormat, summarize: Summarize[Summary]
+    ) -> Summary:
+        record, _ = await self._topics.get(topic.name)
+        read: ReadAhead = {}
+        await StateLog.read_ahead(record.state_ledgers, self._ledgers, read)
+        own = [x for ledger in read.values() for x in ledger if x[1:] and x[1] in records.readers]
+        decoded: list[object] = []
+        for start in range(0, len(own), RECORDS_PER_TURN):
+            decoded += map(self._records.decode, own[start : start + RECORDS_PER_TURN])
+            await yield_to_loop()
+        summary = summarize(record, decoded)
+        self._keep(
+            (topic.name, summarize), _Cached(topic, summary, ENTRY_BYTES + sum(map(len, own)))
+        )
+        return summary
+
+    def _keep(self, key: tuple[str, object], cached: _Cached) -> None:
+        if (before := self._cache.pop(key, None)) is not None:
+            self._cached_bytes -= before.size_bytes
+        self._cache[key] = cached
+        self._cached_bytes += cached.size_bytes
+        while self._cached_bytes > MAX_CACHED_BYTES and len(self._cache) > 1:
+            self._cached_bytes -= self._cache.pop(next(iter(self._cache))).size_bytes
