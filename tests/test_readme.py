@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
+import re
 import sys
+from pathlib import Path
 
 import pytest
 
-from tests.documented_programs import EXAMPLES, URL_IN_README, run, url
+from tests.documented_programs import EXAMPLES, READMES, URL_IN_README, run, url
 
 __all__ = ["url"]
 
 
-@pytest.mark.parametrize("example", EXAMPLES, ids=range(len(EXAMPLES)))
-def test_python_example_runs(example: str, url: str) -> None:
+def run_python(example: str, url: str) -> str:
     assert URL_IN_README in example
+    return run(sys.executable, "-W", "error", "-c", example.replace(URL_IN_README, url), url=url)
 
-    run(sys.executable, "-W", "error", "-c", example.replace(URL_IN_README, url), url=url)
+
+def test_the_quick_start_prints_what_each_sample_has_sent(url: str) -> None:
+    shell = re.findall(r"^In another terminal.*\n\n((?:    .*\n)+)", READMES, re.M)[0]
+    activate = f'PATH="{Path(sys.executable).parent}:$PATH"\n'
+
+    assert run("bash", "-ec", activate + shell, url=url).splitlines()[-3:] == [
+        "one",
+        "two",
+        "three",
+    ]
+    assert run_python(EXAMPLES[0], url).startswith("b'hello' ")
 
 
-def test_what_was_produced_is_consumed(url: str) -> None:
-    magnetar = (sys.executable, "-m", "magnetar")
-
-    run(*magnetar, "produce", "lines", "-f", "-", url=url, given="one\ntwo\nthree\n")
-    printed = run(*magnetar, "consume", "lines", "-s", "printer", "-n", "3", url=url)
-
-    assert printed.splitlines() == ["one", "two", "three"]
+@pytest.mark.parametrize("example", EXAMPLES[1:], ids=range(1, len(EXAMPLES)))
+def test_python_example_runs(example: str, url: str) -> None:
+    run_python(example, url)
