@@ -7,17 +7,64 @@ import os
 import re
 import signal
 import sys
+import time
 from asyncio.subprocess import PIPE
 from pathlib import Path
 
 import pytest
 
+from broker.service.doctor.findings import LAGGING_S
+from demo import playground_clients as others
 from demo.playground import ORDERS, PAYMENTS, REMINDERS
 from magnetar import Client
+from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.world import Visitor
 from tests.demo.test_demo import REPOSITORY, children_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+async def check_other_systems_clients(client: Client) -> None:
+    topics = client.admin.topics
+
+    async def devices() -> tuple[int, ...] | None:
+        found = (await topics.stats(others.READINGS)).mqtt
+        return found and (found.connections, found.sessions, found.retained_messages)
+
+    async def group_has_read() -> bool:
+        stats = await topics.stats(others.READINGS)
+        lags = {one.name: one.backlog_messages for one in stats.groups}
+        return lags.get(others.GROUP, stats.messages) < stats.messages - len(others.DEVICES)
+
+    async def workers() -> tuple[int, bool]:
+        stats = await client.admin.subscriptions.stats(others.WORKED_QUEUE, "queue")
+        return len(stats.consumers), stats.outgoing.messages > len(stats.consumers)
+
+    async def schema_versions() -> int:
+        stats = await topics.stats(others.SHIPMENTS)
+        return stats.outgoing.messages and len(await client.admin.schemas.list(others.SHIPMENTS))
+
+    async def problems() -> list[str]:
+        findings = await client.admin.diagnose()
+        return sorted(one.topic.rpartition("/")[2] for one in findings if one.severity != "note")
+
+    count = len(others.DEVICES)
+    await eventually(devices, (count, count + 1, count))
+    await eventually(group_has_read)
+    await eventually(workers, (2, True))
+    await eventually(schema_versions, 2)
+    await eventually(problems, [others.NEGLECTED_QUEUE, "payments-billing-dead"])
+    (waiting,) = (await topics.stats(others.NEGLECTED_QUEUE)).subscriptions
+    assert time.time() - waiting.oldest_backlog_ms / 1000 < LAGGING_S, "doctor must not need an age"
+
+    for one in (await client.admin.connections.list(protocol="amqp")).connections:
+        await client.admin.connections.close(one.id)
+    before = (await topics.stats(others.WORKED_QUEUE)).outgoing.messages
+
+    async def workers_are_back() -> bool:
+        return (await topics.stats(others.WORKED_QUEUE)).outgoing.messages > before + 4
+
+    await eventually(workers_are_back)
 
 
 async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path: Path) -> None:
@@ -33,6 +80,9 @@ async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path:
         said = await playground.stdout.readuntil(b"Ctrl-C")
         (console,) = re.findall(r"The console is at (\S+)", said.decode())
         servers = children_of(playground.pid)
+        (url,) = re.findall(r"MAGNETAR_SERVICE_URL=(\S+)", said.decode())
+        async with Client(url) as client:
+            await check_other_systems_clients(client)
         async with Visitor(f"{console}/") as visitor:
             await visitor.until("analytics-1", "topic", topic="shop/sales/orders")
             await visitor.until(REMINDERS, "delayed-topics")
@@ -40,7 +90,6 @@ async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path:
             (bookie,) = re.findall(r"kill -9 (\d+)", said.decode())
             os.kill(int(bookie), signal.SIGKILL)
             await visitor.until("is down", "")
-            (url,) = re.findall(r"MAGNETAR_SERVICE_URL=(\S+)", said.decode())
             async with Client(url) as client, await client.create_producer(ORDERS) as producer:
                 for number in range(30):
                     await producer.send(b"{}", partition_key=str(number))
