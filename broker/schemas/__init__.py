@@ -4,6 +4,6 @@
 - `definitions`: validates a schema of any type, and compares two.
 - `language`: what the schema languages have in common, and the limits on their work.
 - `avro_language`, `json_schema_language`, `protobuf_language`: one language each.
-- `decoding`: shows stored payloads as JSON.
+- `decoding`: shows stored payloads and keys as JSON.
 - `confluent`: the subjects and ids of Confluent's API.
 """

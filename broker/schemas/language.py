@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any, Final, Self
 
+from magnetar.confluent_prefix import ID_END
+
 MAX_DEPTH: Final = 100
 """The maximum nesting of a definition's JSON. A nested Avro record takes three or four levels."""
 MAX_ITEMS: Final = 2_000
@@ -40,6 +42,10 @@ class Parsed:
     def decode(self, payload: bytes, steps: Steps) -> object:
         """Return a payload as JSON values. Raises any exception if that is impossible."""
         raise ValueError("the type has no binary encoding of records")
+
+    def decode_prefixed(self, payload: bytes, steps: Steps) -> object:
+        """Like `decode`, for a payload that starts with Confluent's prefix."""
+        return self.decode(payload[ID_END:], steps)
 
 
 def parse_json(definition: str) -> Any:

@@ -11,8 +11,10 @@ from typing import Any, Final, Self
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from broker.schemas.language import Parsed, Steps, at_field
+from magnetar.confluent_prefix import split_protobuf_prefix
 
 _TYPE_NAMES: Final = {
     number: name.removeprefix("TYPE_").lower()
@@ -45,6 +47,7 @@ class ProtobufDefinition(Parsed):
                 raise ValueError(f"fileDescriptorSet lacks the imported file {name!r}")
             self._pool.AddSerializedFile(files[name].SerializeToString())
         self._root: Any = None
+        self._file = files.get(str(document.get("rootFileDescriptorName")))
         if root := document["rootMessageTypeName"]:
             self._root = self._pool.FindMessageTypeByName(root)
             self._messages = [self._root]
@@ -82,6 +85,19 @@ class ProtobufDefinition(Parsed):
 
     def decode(self, payload: bytes, steps: Steps) -> object:
         return _fields_of(message_factory.GetMessageClass(self._root).FromString(payload), steps)
+
+    def decode_prefixed(self, payload: bytes, steps: Steps) -> object:
+        assert self._file is not None
+        indexes, content = split_protobuf_prefix(payload)
+        names, types = [self._file.package], self._file.message_type
+        for index in indexes:
+            names.append(types[index].name)
+            types = types[index].nested_type
+        found = self._pool.FindMessageTypeByName(".".join(filter(None, names)))
+        message = message_factory.GetMessageClass(found).FromString(content)
+        if len(UnknownFieldSet(message)):
+            raise ValueError("the payload has fields that its own schema lacks")
+        return _fields_of(message, steps)
 
 
 def _problem_of(read: Any, written: Any) -> str:
@@ -123,4 +139,7 @@ def _value_of(field: Any, value: Any, steps: Steps) -> object:
     steps.take()
     if field.type == FieldDescriptor.TYPE_ENUM and value in field.enum_type.values_by_number:
         return field.enum_type.values_by_number[value].name
-    return value if field.message_type is None else _fields_of(value, steps)
+    if (kind := field.message_type) is None:
+        return value
+    is_unknown = not kind.fields and kind.full_name.startswith(_WITHOUT_FIELDS)
+    return value.SerializeToString() if is_unknown else _fields_of(value, steps)

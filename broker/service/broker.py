@@ -42,6 +42,7 @@ from broker.cluster.catalog.topic_watches import namespace_of
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.features.groups.offsets_topic import is_offsets_producer
 from broker.peers.sharing import Sharing
+from broker.schemas.confluent.subjects import SubjectContext
 from broker.selector import MessageFilter
 from broker.service.context import BrokerContext
 from broker.service.group_requests import with_group_order, with_group_start
@@ -107,6 +108,7 @@ class Broker:
         self.tenant_limits = parts.tenant_limits
         self.internal_topics = parts.internal_topics
         self.schemas = parts.schemas
+        self.subjects = SubjectContext(context.store, parts.schemas, context.access, context.clock)
         self.registry = parts.registry
         self.lifecycle = parts.topic_lifecycle
         self.topic_subscriptions = parts.topic_subscriptions

@@ -41,12 +41,17 @@ def message_position(descriptor: Any) -> bytes:
 
 def without_protobuf_prefix(payload: bytes) -> bytes:
     """Raises ValueError if the prefix is incomplete."""
-    if schema_id_of(payload) is None:
-        return payload
+    return payload if schema_id_of(payload) is None else split_protobuf_prefix(payload)[1]
+
+
+def split_protobuf_prefix(payload: bytes) -> tuple[list[int], bytes]:
+    """Return the position of the message type, and the message. Raises ValueError."""
     count, at = _varint(payload, ID_END)
+    indexes = []
     for _ in range(count >> 1):
-        at = _varint(payload, at)[1]
-    return payload[at:]
+        index, at = _varint(payload, at)
+        indexes.append(index >> 1)
+    return indexes or [0], payload[at:]
 
 
 def _varint(payload: bytes, at: int) -> tuple[int, int]:

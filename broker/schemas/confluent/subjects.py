@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Final, NoReturn
@@ -207,20 +207,31 @@ class Subjects:
     async def by_id(self, schema_id: int, likely: Subject | None = None) -> IdentifiedSchema:
         """Return a schema, if the caller may read the namespace or a subject that has the id."""
         found = await self.ids.read(schema_id)
-        if found is None or not await self._may_read(schema_id, found.key, likely):
+        if found is None or not await self._may_read(schema_id, found.key, filter(None, [likely])):
             if likely is None or found is not None:
                 await self.context.access.check(require_principal(), GET_SCHEMA, self.namespace)
             else:
                 await self.permit(GET_SCHEMA, likely)
         return found or _no_such_id(schema_id)
 
-    async def _may_read(self, schema_id: int, key: str, likely: Subject | None) -> bool:
+    async def readable(self, schema_id: int, likely: Iterable[Subject]) -> IdentifiedSchema | None:
+        """Like `by_id`, but return None instead of a refusal, which is not recorded."""
+        found = await self.ids.read(schema_id)
+        return found if found and await self._may_read(schema_id, found.key, likely) else None
+
+    async def ids_in(self, subjects: Iterable[Subject]) -> set[int]:
+        """Return the ids that the versions of these subjects were registered with."""
+        histories = [await self.histories.read(one) for one in subjects]
+        return {one.schema_id for each in histories for one in each.registrations.values()}
+
+    async def _may_read(self, schema_id: int, key: str, likely: Iterable[Subject]) -> bool:
         if await self.allows(GET_SCHEMA, self.namespace):
             return True
-        if likely is not None and await self.allows(GET_SCHEMA, resource_of(likely)):
-            versions = await versions_in(likely, await self.histories.read(likely))
-            if any(one.has_id(schema_id, key) for one in versions):
-                return True
+        for subject in likely:
+            if await self.allows(GET_SCHEMA, resource_of(subject)):
+                versions = await versions_in(subject, await self.histories.read(subject))
+                if any(one.has_id(schema_id, key) for one in versions):
+                    return True
         return bool(await self.users_of(schema_id, key))
 
     async def users_of(self, schema_id: int, key: str) -> list[Version]:

@@ -18,7 +18,6 @@ from broker.access.rules import (
 from broker.api.requests import SYSTEM
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
-from broker.schemas.confluent.subjects import SubjectContext
 from broker.service.administration.access import AccessAdministration
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.cluster_view import ClusterView
@@ -171,7 +170,7 @@ def administration_of(
         cluster,
         Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store), limits),
         broker.schemas,
-        SubjectContext(store, broker.schemas, broker.access, clock),
+        broker.subjects,
         broker.offset_mirror,
         broker.shares,
         broker.transaction_router,

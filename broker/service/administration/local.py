@@ -135,7 +135,8 @@ class LocalMessages:
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
         position = position_of(message_id, TopicName.parse(topic))
         message = await message_at(await self._broker.existing_topic(topic), position)
-        return await PayloadDecoder(self._broker.schemas, TopicName.parse(topic)).with_json(message)
+        decoder = PayloadDecoder(self._broker.subjects, TopicName.parse(topic))
+        return await decoder.with_json(message)
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         log = (await self._broker.existing_topic(topic)).log

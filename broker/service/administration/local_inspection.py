@@ -83,7 +83,7 @@ class LocalInspection:
         return replace(found, message=await self._decoder(topic).with_json(found.message))
 
     def _decoder(self, topic: str) -> PayloadDecoder:
-        return PayloadDecoder(self._broker.schemas, TopicName.parse(topic))
+        return PayloadDecoder(self._broker.subjects, TopicName.parse(topic))
 
     async def history(self, since_ms: int) -> list[BrokerSample]:
         return self._broker.history.since(since_ms)

@@ -207,7 +207,7 @@ class LocalSubscriptions:
             )
         start = position_of(max(after), TopicName.parse(topic)) if after else None
         found = await peek(selected[0], owner, max_messages, start)
-        decoder = PayloadDecoder(self._broker.schemas, TopicName.parse(topic))
+        decoder = PayloadDecoder(self._broker.subjects, TopicName.parse(topic))
         return PeekedMessages([await decoder.with_json(one) for one in found], found.stopped_at)
 
     async def _select(self, topic: str, subscription: str, member: str) -> Selection:

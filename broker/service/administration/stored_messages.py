@@ -186,9 +186,8 @@ def size_of(message: StoredMessage) -> int:
     """Estimate the size of a message in a response, counting its variable-length fields."""
     properties = sum(len(name) + len(text) for name, text in message.properties.items())
     keys = len(message.partition_key or "") + len(message.ordering_key or "")
-    return (
-        len(message.data) + properties + keys + len(message.tag or "") + len(message.decoded or "")
-    )
+    decoded = len(message.decoded or "") + len(message.decoded_key or "")
+    return len(message.data) + properties + keys + len(message.tag or "") + decoded
 
 
 def _wanted_of(

@@ -637,7 +637,10 @@ class StoredMessage:
         deliver_at_ms: The delivery time of a delayed message that is not due yet, otherwise 0. Such
             a message is not in the topic's log, so the ledger id in its `message_id` is -1.
         schema_version: The version of the topic's schema that wrote the message, or None.
-        decoded: An Avro or Protobuf payload as JSON, or None if it was not decoded.
+        decoded: The payload as JSON, if it is Avro or Protobuf, or has Confluent's prefix. None if
+            it was not decoded.
+        schema_id: The id in Confluent's prefix with which the payload was decoded, or None.
+        decoded_key: A partition key with Confluent's prefix as JSON, or None.
     """
 
     message_id: MessageId
@@ -658,6 +661,8 @@ class StoredMessage:
     deliver_at_ms: int = 0
     schema_version: int | None = None
     decoded: str | None = None
+    schema_id: int | None = None
+    decoded_key: str | None = None
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):

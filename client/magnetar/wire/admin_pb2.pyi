@@ -4526,6 +4526,8 @@ class StoredMessage(_message.Message):
     DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
     SCHEMA_VERSION_FIELD_NUMBER: _builtins.int
     DECODED_FIELD_NUMBER: _builtins.int
+    SCHEMA_ID_FIELD_NUMBER: _builtins.int
+    DECODED_KEY_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payload, truncated to 1 MiB."""
     data_bytes: _builtins.int
@@ -4546,6 +4548,10 @@ class StoredMessage(_message.Message):
     schema_version: _builtins.int
     decoded: _builtins.str
     """The payload as JSON, if its schema has a binary encoding."""
+    schema_id: _builtins.int
+    """Set if the payload was decoded by Confluent's prefix."""
+    decoded_key: _builtins.str
+    """The partition key as JSON, if it has Confluent's prefix."""
     @_builtins.property
     def message_id(self) -> Global___MessageIdData: ...
     @_builtins.property
@@ -4575,17 +4581,23 @@ class StoredMessage(_message.Message):
         deliver_at_ms: _builtins.int = ...,
         schema_version: _builtins.int | None = ...,
         decoded: _builtins.str | None = ...,
+        schema_id: _builtins.int | None = ...,
+        decoded_key: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "decoded_key", b"decoded_key", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "decoded_key", b"decoded_key", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__decoded: _TypeAlias = _typing.Literal["decoded"]  # noqa: Y015
     _WhichOneofArgType__decoded: _TypeAlias = _typing.Literal["_decoded", b"_decoded"]  # noqa: Y015
+    _WhichOneofReturnType__decoded_key: _TypeAlias = _typing.Literal["decoded_key"]  # noqa: Y015
+    _WhichOneofArgType__decoded_key: _TypeAlias = _typing.Literal["_decoded_key", b"_decoded_key"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
     _WhichOneofReturnType__partition_key: _TypeAlias = _typing.Literal["partition_key"]  # noqa: Y015
     _WhichOneofArgType__partition_key: _TypeAlias = _typing.Literal["_partition_key", b"_partition_key"]  # noqa: Y015
+    _WhichOneofReturnType__schema_id: _TypeAlias = _typing.Literal["schema_id"]  # noqa: Y015
+    _WhichOneofArgType__schema_id: _TypeAlias = _typing.Literal["_schema_id", b"_schema_id"]  # noqa: Y015
     _WhichOneofReturnType__schema_version: _TypeAlias = _typing.Literal["schema_version"]  # noqa: Y015
     _WhichOneofArgType__schema_version: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version"]  # noqa: Y015
     _WhichOneofReturnType__tag: _TypeAlias = _typing.Literal["tag"]  # noqa: Y015
@@ -4593,9 +4605,13 @@ class StoredMessage(_message.Message):
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__decoded) -> _WhichOneofReturnType__decoded | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__decoded_key) -> _WhichOneofReturnType__decoded_key | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__partition_key) -> _WhichOneofReturnType__partition_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schema_id) -> _WhichOneofReturnType__schema_id | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__schema_version) -> _WhichOneofReturnType__schema_version | None: ...
     @_typing.overload

@@ -108,7 +108,7 @@ async def _read(topic: str, is_compacted: bool, there) -> list[tuple[str, int | 
 
 async def _search(topic: str, there) -> list[tuple[str, None]]:
     loaded, position, found = await there.broker.existing_topic(topic), SearchPosition(), []
-    decoder = PayloadDecoder(there.broker.schemas, TopicName.parse(topic))
+    decoder = PayloadDecoder(there.broker.subjects, TopicName.parse(topic))
     while not position.done:
         scan = PartitionScan(
             loaded, SearchQuery(), there.clock, SearchPace(there.clock, 1), decoder

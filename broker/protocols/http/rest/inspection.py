@@ -43,6 +43,9 @@ class Match(Model):
     deliver_at_ms: int | None = None
     data: str | None = None
     data_base64: str | None = None
+    decoded: str | None = None
+    """The payload as JSON, if a schema has decoded it."""
+    decoded_key: str | None = None
     size_bytes: int
     key: str | None = None
     ordering_key: str | None = None
@@ -126,6 +129,8 @@ def _match(message: StoredMessage) -> Match:
         text, encoded = None, b64encode(message.data).decode()
     return Match(
         topic=message.topic_name,
+        decoded=message.decoded,
+        decoded_key=message.decoded_key,
         message_id=None if message.deliver_at_ms else str(message.message_id),
         scheduled_id=None if message.scheduled_id is None else str(message.scheduled_id),
         deliver_at_ms=message.deliver_at_ms or None,

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from broker.selector.evaluation import condition_of
 from broker.selector.expression import reads_body
@@ -14,11 +16,14 @@ from magnetar import dead_letter
 from magnetar.entry import Codec, EntryView, Flag
 from magnetar.errors import InvalidArgument
 
+PREFIXED_KEY_STARTS: Final = ("\0", "A")
+"""How a key with Confluent's prefix starts, as text and in base64."""
+
 
 class Criteria:
     """A compiled `SearchQuery`. Raises InvalidArgument if the query is malformed.
 
-    `json_of` converts a payload of a schema version to JSON, or returns None.
+    `json_of` converts a payload of a schema version, or of none (-1), to JSON, or returns None.
     """
 
     def __init__(
@@ -38,7 +43,7 @@ class Criteria:
         self._key_bytes = (query.key or "").encode()
         expression = parse_expression(query.where, with_body=True) if query.where.strip() else None
         self._condition = None if expression is None else condition_of(expression)
-        self._reads_body = expression is not None and reads_body(expression)
+        self.reads_body = expression is not None and reads_body(expression)
         self.not_json_messages = 0
 
     def candidates(self, view: EntryView, encoded: bytes, indexes: range) -> Sequence[int]:
@@ -57,7 +62,11 @@ class Criteria:
         if key is not None:
             flags = (Flag.PARTITION_KEYS, Flag.ORDERING_KEYS)
             columns = [view.texts(flag) for flag in flags if view.header.flags & flag]
-            found = sorted({index for keys in columns for index in found if keys[index] == key})
+            equal = {index for keys in columns for index in found if keys[index] == key}
+            if view.converted and view.header.flags & Flag.PARTITION_KEYS:
+                keys = view.texts(Flag.PARTITION_KEYS)
+                equal.update(x for x in found if (keys[x] or "").startswith(PREFIXED_KEY_STARTS))
+            found = sorted(equal)
         if contains and found:
             payloads = view.payloads()
             found = [index for index in found if contains in payloads[index]]
@@ -66,10 +75,7 @@ class Criteria:
     def matches(self, view: EntryView, index: int) -> bool:
         """Check all conditions except the time. Raises InvalidFrame."""
         query = self._query
-        if query.key is not None and query.key not in (
-            view.partition_key(index),
-            view.ordering_key(index),
-        ):
+        if query.key is not None and not self._has_key(view, index, query.key):
             return False
         if query.contains and query.contains not in view.payload(index):
             return False
@@ -78,11 +84,17 @@ class Criteria:
         if self._condition is None:
             return True
         try:
-            document = parse_document(self._body(view, index)) if self._reads_body else None
+            document = parse_document(self._body(view, index)) if self.reads_body else None
         except NotJson:
             self.not_json_messages += 1
             return False
         return self._condition(MessageFields(view, index, document)) is True
+
+    def _has_key(self, view: EntryView, index: int, key: str) -> bool:
+        if key in (view.partition_key(index), view.ordering_key(index)):
+            return True
+        decoded = self._json_of(-1, view.partition_key_bytes(index) or b"")
+        return decoded is not None and decoded in (key, json.dumps(key, ensure_ascii=False))
 
     def _body(self, view: EntryView, index: int) -> bytes:
         payload = view.payload(index)

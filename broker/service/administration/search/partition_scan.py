@@ -113,10 +113,15 @@ class PartitionScan:
             await self._pace.pause(self._slice_from_s)
             self._slice_from_s = self._clock.monotonic_s()
 
-    def _keep(self, message: StoredMessage, view: EntryView, index: int) -> None:
-        if message.schema_version is not None:
-            decoded = self._decoder.json_of(message.schema_version, view.payload(index))
-            message = replace(message, decoded=decoded)
+    async def _load_schemas(self, view: EntryView, indexes: Sequence[int]) -> None:
+        """Load the schemas that the conditions need for these messages."""
+        if indexes and self._criteria.reads_body:
+            await self._decoder.load(view.schema_version(indexes[0]), map(view.payload, indexes))
+        if self._query.key is not None:
+            await self._decoder.load(-1, filter(None, map(view.partition_key_bytes, indexes)))
+
+    async def _keep(self, message: StoredMessage, view: EntryView, index: int) -> None:
+        message = await self._decoder.decoded(message, view.payload(index))
         self._found.append(message)
         self._messages_left -= 1
         self._bytes_left -= size_of(message)
@@ -150,10 +155,10 @@ class PartitionScan:
                 break
             for mark, due in some:
                 self._scanned += 1
-                await self._decoder.load(due.view.schema_version(due.batch_index))
+                await self._load_schemas(due.view, [due.batch_index])
                 is_visible = not is_held(mark.due_ms)
                 if is_visible and self._criteria.matches_delayed(due.view, due.batch_index):
-                    self._keep(
+                    await self._keep(
                         delayed_message_of(due, mark.due_ms, self._name, self._max_data_bytes),
                         due.view,
                         due.batch_index,
@@ -224,11 +229,11 @@ class PartitionScan:
         try:
             # The ledger client has verified the entry's checksum.
             view = EntryView(parse_prefix(entry.body)[1], verify=False)
-            indexes = range(start - base, end - base)
-            await self._decoder.load(view.schema_version(0))
-            for index in self._criteria.candidates(view, entry.body, indexes):
+            indexes = self._criteria.candidates(view, entry.body, range(start - base, end - base))
+            await self._load_schemas(view, indexes)
+            for index in indexes:
                 if not entry.removed >> index & 1 and self._criteria.matches(view, index):
-                    self._keep(
+                    await self._keep(
                         message_of(entry, view, index, self._name, 0, self._max_data_bytes),
                         view,
                         index,

@@ -39,16 +39,17 @@ def show(message: StoredMessage) -> None:
             "event": when(message.event_timestamp),
             "producer": message.producer_name,
             "sequence id": message.sequence_id,
-            "key": message.partition_key or "",
+            "key": message.decoded_key or message.partition_key or "",
             "ordering key": message.ordering_key or "",
             "tag": message.tag or "",
             "delivered before": message.redelivery_count or "",
             "properties": message.properties,
             "size": size(message.data_bytes),
+            "schema id": message.schema_id or "",
         }
     )
     try:
-        text = message.data.decode()
+        text = message.decoded or message.data.decode()
     except UnicodeDecodeError:
         text = message.data.hex(" ", 4)
     if message.data_bytes > len(message.data):
@@ -69,7 +70,8 @@ def get(
 ) -> None:
     """Show a message by its id.
 
-    A payload above 1 MiB is truncated, except with --raw, --json or -o yaml.
+    A payload with a schema is shown as JSON. One above 1 MiB is truncated, except with --raw,
+    --json or -o yaml.
 
     \b
     magnetar admin messages get orders 17:0:-1:0

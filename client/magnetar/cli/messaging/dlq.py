@@ -101,13 +101,14 @@ def peek(
             f"{message.message_id}  from {message.producer_name}, sequence id"
             f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}"
         )
-        for name, value in (("key", message.partition_key), ("tag", message.tag)):
+        key = message.decoded_key or message.partition_key
+        for name, value in (("key", key), ("tag", message.tag)):
             if value is not None:
                 line(f"  {name}: {value}")
         for name, value in sorted(message.properties.items()):
             line(f"  {name}: {value}")
         cut = "" if len(message.data) == message.data_bytes else f" of {message.data_bytes} bytes"
-        indented(message.data.decode(errors="replace") + cut, "  ")
+        indented(message.decoded or message.data.decode(errors="replace") + cut, "  ")
     if message is None:
         typer.echo(NONE, err=True)
 

@@ -137,12 +137,15 @@ def messages_wanted(count: int, printed: int) -> int:
 
 
 def _content(message: Message | StoredMessage) -> bytes:
-    return message.data
+    """Return the payload, as JSON if a search has decoded it."""
+    decoded: str | None = getattr(message, "decoded", None)
+    return message.data if decoded is None else decoded.encode()
 
 
 def _detailed_line(place: Callable[[Any], str], message: Message | StoredMessage) -> bytes:
+    decoded_key = getattr(message, "decoded_key", None)
     details = [
-        ("key", message.partition_key),
+        ("key", decoded_key or message.partition_key),
         ("ordering key", message.ordering_key),
         ("tag", message.tag),
         *sorted(message.properties.items()),
@@ -150,7 +153,7 @@ def _detailed_line(place: Callable[[Any], str], message: Message | StoredMessage
     shown = [f"{escaped(name)}={_word(value)}" for name, value in details if value is not None]
     if where := place(message):
         shown.insert(0, where)
-    return " ".join([*shown, "| "]).encode() + message.data if shown else message.data
+    return (" ".join([*shown, "| "]).encode() if shown else b"") + _content(message)
 
 
 def _word(text: str) -> str:
@@ -169,6 +172,7 @@ def _yaml_document(message: Message | StoredMessage) -> bytes:
 def _fields(message: Message | StoredMessage) -> dict[str, Any]:
     """Return the message's fields under the names that `admin messages get --json` uses."""
     due_ms = getattr(message, "deliver_at_ms", 0)  # only a search finds messages that are not due
+    decoded = {x: getattr(message, x, None) for x in ("decoded", "schema_id", "decoded_key")}
     return {
         "message_id": plain(message.message_id),
         **readable("data", message.data),
@@ -184,4 +188,5 @@ def _fields(message: Message | StoredMessage) -> dict[str, Any]:
         "redelivery_count": message.redelivery_count,
         "scheduled_id": plain(message.scheduled_id),
         **({"message_id": None, "deliver_at_ms": due_ms} if due_ms else {}),
+        **{name: value for name, value in decoded.items() if value is not None},
     }

@@ -54,7 +54,7 @@ def _show(found: MessageTrace) -> None:
             "published": when(message.publish_timestamp),
             "stored": when(message.append_timestamp) if found.state == "stored" else "",
             "due": when(message.deliver_at_ms),
-            "key": message.partition_key or message.ordering_key or "",
+            "key": message.decoded_key or message.partition_key or message.ordering_key or "",
             "size": size(message.data_bytes),
         }
     values["bookies"] = [one.bookie_id + " (down)" * (one.state == "down") for one in found.bookies]
