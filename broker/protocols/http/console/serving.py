@@ -19,6 +19,7 @@ from broker.api.requests import NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.console import (
     cluster_pages,
+    connect_pages,
     dead_letter_pages,
     delayed_pages,
     exchange_pages,
@@ -39,6 +40,7 @@ from metadata.cluster import ClusterKeys
 
 _SUBJECTS: Final = (
     cluster_pages,
+    connect_pages,
     tenant_pages,
     policy_pages,
     topic_pages,

@@ -1,5 +1,5 @@
 // Every page works without this script. It adds live updates, dialogs, errors next to their form,
-// searches that continue by themselves, and the theme switch.
+// searches that continue by themselves, copy buttons, and the theme switch.
 "use strict";
 
 const REFRESH_S = 5;
@@ -128,6 +128,20 @@ async function continueSearch(wanted) {
   label("Continue");
 }
 
+// --- copying
+
+async function copy(element) {
+  getSelection().selectAllChildren(element);
+  let isCopied = true;
+  try {
+    await navigator.clipboard.writeText(`${element.textContent}\n`);
+  } catch {
+    // Browsers offer the clipboard's API only with HTTPS and on localhost.
+    isCopied = document.execCommand("copy");
+  }
+  document.getElementById("copied").textContent = isCopied ? "Copied." : "Press Ctrl-C to copy.";
+}
+
 // --- theme
 
 function isDark() {
@@ -148,6 +162,8 @@ function click(event) {
     document.documentElement.dataset.theme = isDark() ? "light" : "dark";
     localStorage.setItem(THEME_KEY, document.documentElement.dataset.theme);
     showThemeSwitch();
+  } else if (event.target.matches("[data-copy]")) {
+    copy(document.getElementById(event.target.dataset.copy));
   } else if (event.target.closest("dialog [data-dismiss]")) {
     event.preventDefault();
     event.target.closest("dialog").close();
@@ -162,6 +178,7 @@ document.addEventListener("submit", submit);
 document.addEventListener("click", click);
 document.addEventListener("DOMContentLoaded", () => {
   showThemeSwitch();
+  for (const button of document.querySelectorAll("[data-copy]")) button.hidden = false;
   refreshForever();
   if (document.getElementById("matches")) continueSearch(MATCHES_PER_CLICK);
 });

@@ -1,0 +1,131 @@
+"""A first program for each family of clients, with this cluster's addresses."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.protocols.http.console.page import Action, Call, Page, Values
+from magnetar.errors import ResourceNotFound
+from magnetar.runtime.network import Address
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
+from metadata.brokers import (
+    AMQP,
+    GRPC,
+    HTTP,
+    KAFKA,
+    MQTT,
+    PULSAR,
+    ROCKETMQ,
+    BrokerRegistration,
+    not_draining,
+)
+
+DEFAULT: Final = f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}"
+MAX_ADDRESSES: Final = 3
+MAX_SUGGESTED_TENANTS: Final = 20
+MAX_SUGGESTED_NAMESPACES: Final = 100
+
+
+class Family(NamedTuple):
+    """A family of clients. `name` is also that of its macro in `connect-programs.html`."""
+
+    name: str
+    label: str
+    protocol: str
+    package: str = ""
+    """What pip installs for a program in Python. Empty for a shell script."""
+    usual_port: int = 0
+    """The port to suggest, if the protocol is off by default."""
+
+
+FAMILIES: Final = {
+    one.name: one
+    for one in (
+        Family("sdk", "Python SDK", GRPC, "magnetar"),
+        Family("cli", "Command line", GRPC),
+        Family("http", "HTTP", HTTP),
+        Family("pulsar", "Pulsar", PULSAR, "pulsar-client", 6655),
+        Family("kafka", "Kafka", KAFKA, "confluent-kafka", 9092),
+        Family("rabbitmq", "RabbitMQ", AMQP, "pika", 5672),
+        Family("mqtt", "MQTT", MQTT, "paho-mqtt", 1883),
+        Family("rocketmq", "RocketMQ", ROCKETMQ, "rocketmq-python-client", 8081),
+    )
+}
+
+
+class Target(NamedTuple):
+    """Where and how a program connects."""
+
+    addresses: list[Address]
+    has_tls: bool
+    namespace: str
+    login: str
+    """`token` or `password`, or empty without access control."""
+
+
+def _endpoints(brokers: tuple[BrokerRegistration, ...], protocol: str) -> dict[Address, bool]:
+    """Return the advertised addresses for a protocol, and whether to use TLS with each."""
+    found = {}
+    for one in brokers:
+        if protocol == GRPC:
+            found[one.tls_address or one.address] = one.tls_address is not None
+        elif (address := one.addresses.get(protocol)) is not None:
+            # RocketMQ's port is plain while TLS is permissive.
+            is_plain = protocol == ROCKETMQ and one.plain_address is not None
+            found[address] = one.tls_address is not None and not is_plain
+    return found
+
+
+async def _own_namespaces(call: Call) -> list[str]:
+    """Return some of the namespaces that the caller administers."""
+    api = call.administration.tenants
+    own = [one for one in await api.list_tenants() if await call.may("tenants.get", Resource(one))]
+    found: list[str] = []
+    for tenant in own[:MAX_SUGGESTED_TENANTS]:
+        with suppress(ResourceNotFound):
+            found += await api.list_namespaces(tenant)
+    return found[:MAX_SUGGESTED_NAMESPACES]
+
+
+async def _may_run(call: Call, namespace: str) -> bool:
+    resource = namespace_resource(namespace)
+    return await call.may(PRODUCE, resource) and await call.may(CONSUME, resource)
+
+
+async def _is_missing(call: Call, namespace: str) -> bool:
+    """Return whether a namespace does not exist. Only its administrators are told."""
+    resource = namespace_resource(namespace)
+    if await call.may("namespaces.get", resource):
+        try:
+            await call.administration.tenants.get_namespace(resource.tenant, resource.namespace)
+        except ResourceNotFound:
+            return True
+    return False
+
+
+async def _connect(call: Call) -> Values:
+    family = FAMILIES.get(call.text("client"), FAMILIES["sdk"])
+    suggested = await _own_namespaces(call)
+    namespace = call.text("namespace")
+    if not namespace:
+        namespace = suggested[0] if suggested and not await _may_run(call, DEFAULT) else DEFAULT
+    login = call.text("login")
+    if login not in ("token", "password"):
+        login = "token" if call.principal.token_id else "password"
+    endpoints = _endpoints(not_draining(call.broker.directory.all()), family.protocol)
+    has_tls = any(endpoints.values())
+    addresses = [one for one, own in endpoints.items() if own == has_tls][:MAX_ADDRESSES]
+    return {
+        "families": FAMILIES.values(),
+        "family": family,
+        "target": Target(addresses, has_tls, namespace, login if call.broker.access.on else ""),
+        "suggested": suggested,
+        "may_run": await _may_run(call, namespace),
+        "is_missing": await _is_missing(call, namespace),
+    }
+
+
+PAGES: Final = (Page("connect", "cluster.get", _connect),)
+ACTIONS: Final[tuple[Action, ...]] = ()

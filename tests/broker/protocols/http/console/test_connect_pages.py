@@ -1,0 +1,85 @@
+"""The page `connect`. `tests/interop/rocketmq_clients` runs the program for RocketMQ."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from broker.protocols.http.console.connect_pages import FAMILIES
+from magnetar.runtime.network import Address
+from tests.broker.machine import machine
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.http.console.first_programs import (
+    SET_UPS,
+    SetUp,
+    program_in,
+    reader_of,
+)
+from tests.broker.protocols.http.console.user import User
+from tests.broker.protocols.http.console.world import (
+    Visitor,
+    World,
+    namespace_of,
+    tenant_of,
+)
+from tests.programs import needs
+
+extended = pytest.mark.extended
+
+
+@extended
+@needs("curl", "jq")
+@pytest.mark.parametrize("set_up", SET_UPS, ids=str)
+async def test_each_program_publishes_and_receives(set_up: SetUp, tmp_path: Path) -> None:
+    async with reader_of(set_up, tmp_path) as reader:
+        for family in sorted(FAMILIES.keys() - {"rocketmq"}):
+            await reader.run(family)
+
+
+async def test_a_port_has_its_advertised_address_or_names_its_option() -> None:
+    async with (
+        machine() as made,
+        made.broker("b1", advertised=Address("localhost", 0), mqtt_port=0) as node,
+        Visitor(f"http://{node.admin_address}/console/") as visitor,
+    ):
+        mqtt, kafka = [await visitor.get("connect", client=one) for one in ("mqtt", "kafka")]
+
+        assert f'connect("localhost", {node.mqtt_address.port})' in program_in(mqtt.html)
+        assert "MAGNETAR_" not in mqtt.text
+        assert "--kafka-port 9092" in kafka.text and "pre" not in kafka.tags
+
+
+@extended
+@needs("chromedriver")
+async def test_a_tenant_copies_a_program_for_its_namespace(world: World, user: User) -> None:
+    own, other = await world.topic(), await world.topic()
+    await user.sign_in(world, tenant_of(own))
+    await user.follow("Connect a client")
+    await user.sees(f"{namespace_of(own)}/hello-sdk")
+    assert tenant_of(other) not in await user.browser.run("return document.body.innerHTML")
+
+    await user.follow("Command line")
+    await user.follow("Password")
+    await user.sees("MAGNETAR_PASSWORD")
+    for preparation in ("", "delete Navigator.prototype.clipboard"):  # as without HTTPS
+        await user.follow("HTTP" if preparation else "Python SDK")
+        await user.browser.run(preparation)
+        await user.press("Copy")
+        await user.sees("Copied.")
+        await user.browser.run("namespace.value = ''")
+        await user.browser.type("//input[@id='namespace']", "\ue009v")  # Ctrl-V
+        pasted, shown = await user.browser.run("return [namespace.value, program.textContent]")
+        assert pasted.split() == shown.split()
+
+    for namespace, warning in (
+        (namespace_of(other), "may not produce and consume"),
+        (f"{tenant_of(other)}/missing", "may not produce and consume"),
+        (f"{tenant_of(own)}/missing", "does not exist"),
+        ("a/$(b)", "Invalid namespace name"),
+    ):
+        await user.browser.run("namespace.value = arguments[0]", namespace)
+        await user.mark_page()
+        await user.press("Use")
+        await eventually(user.has_reloaded)
+        await user.sees(warning)
