@@ -6,11 +6,14 @@ without updating it, so it is valid only for the epoch that it names.
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import astuple, dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from magnetar.admin.topic_values import HoldStats
 from metadata.records import Json, RecordReader
+
+_CONSUMER_KINDS: Final = ("group", "mqtt_session")
 
 
 class Backlog(NamedTuple):
@@ -35,6 +38,19 @@ class UnloadedState:
     oldest_uncompacted_ms: int = 0
     """The append time of the oldest uncompacted message, or 0 if it is unknown."""
     oldest_compacted_ms: int = 0
+    totals: tuple[tuple[str, int], ...] = ()
+    """The whole backlog of each kind of consumer other than subscriptions. `holds` may be cut."""
+
+    @property
+    def feature_backlogs(self) -> dict[str, int]:
+        """Return `totals`, or what `holds` says if an older release wrote this."""
+        if self.totals or not self.holds:
+            return dict(self.totals)
+        totals = Counter[str]()
+        for one in self.holds:
+            if one.kind in _CONSUMER_KINDS:
+                totals[one.kind] += one.backlog_messages
+        return totals
 
 
 def encode_unloaded(state: UnloadedState) -> Json:
@@ -48,6 +64,8 @@ def encode_unloaded(state: UnloadedState) -> Json:
     }
     if state.holds:
         fields["holds"] = [[*astuple(one)] for one in state.holds]
+    if state.totals:
+        fields["totals"] = [[*one] for one in state.totals]
     if state.oldest_uncompacted_ms or state.oldest_compacted_ms:
         fields["oldest_uncompacted_ms"] = state.oldest_uncompacted_ms
         fields["oldest_compacted_ms"] = state.oldest_compacted_ms
@@ -72,6 +90,12 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
                 return HoldStats(kind, name, messages, oldest_ms, keeps)
         raise reader.malformed("holds")
 
+    def total(part: Any) -> tuple[str, int]:
+        match part:
+            case [str(kind), int(messages), *_]:
+                return kind, messages
+        raise reader.malformed("totals")
+
     return UnloadedState(
         reader.number("epoch"),
         reader.number("size_bytes"),
@@ -82,4 +106,5 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         tuple(map(hold, reader.items("holds"))),
         reader.number("oldest_uncompacted_ms", 0),
         reader.number("oldest_compacted_ms", 0),
+        tuple(map(total, reader.items("totals"))),
     )

@@ -15,7 +15,7 @@ from broker.topic.state.record_table import RecordTable, types_of
 from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
-    from broker.topic.retention.holds import Hold
+    from broker.topic.retention.holds import Hold, KindBacklog
     from broker.topic.retention.owed import Owed
     from broker.topic.subscriptions.subscription import Subscription
     from broker.topic.topic import Topic
@@ -55,6 +55,10 @@ class TopicFeature:
 
     def refresh_holds(self) -> None:
         """Update the holds, if they cost too much to compute for each call of `holds`."""
+
+    def backlog(self) -> KindBacklog | None:
+        """Return the backlog of its consumers, if it has any that are not subscriptions."""
+        return None
 
     def owed(self) -> Owed | None:
         """Return the single messages that its holds need, if their kind `is_sparse`.

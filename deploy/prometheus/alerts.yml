@@ -118,6 +118,23 @@ groups:
           summary: "{{ $value }} messages in {{ $labels.namespace }} wait for subscriptions without a consumer"
           page: docs/operating/troubleshooting.md#messages-do-not-arrive
 
+      - alert: MagnetarGroupStopped
+        expr: sum by (namespace) (magnetar_backlog_without_consumers_messages{kind="group"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} messages in {{ $labels.namespace }} wait for Kafka groups that do not commit"
+          page: docs/operating/troubleshooting.md#messages-do-not-arrive
+
+      # Devices are often offline for long, so only the size of their backlog counts.
+      - alert: MagnetarMqttBacklog
+        expr: sum by (namespace) (magnetar_backlog_messages{kind="mqtt_session"}) > 1000000
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} messages in {{ $labels.namespace }} wait for MQTT sessions"
+          page: docs/operating/troubleshooting.md#messages-do-not-arrive
+
       - alert: MagnetarDeadLettersStuck
         expr: magnetar_broker_forward_problems > 0
         for: 10m

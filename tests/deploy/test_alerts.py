@@ -14,6 +14,8 @@ from tests.programs import needs
 RULES = DEPLOY / "prometheus/alerts.yml"
 ALWAYS, GONE = "1x60", "1x40 stale"
 UNATTENDED = 'magnetar_topic_backlog_without_consumers_messages{namespace="a/b"}'
+IDLE = 'magnetar_backlog_without_consumers_messages{namespace="a/b",kind="%s"}'
+DEVICES = 'magnetar_backlog_messages{namespace="a/b",kind="mqtt_session"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
 DROPS = {"ReplicationDropsMessages"}
 
@@ -48,6 +50,9 @@ SITUATIONS = {
     ),
     "a dead consumer": (cluster() | {UNATTENDED: "5x61"}, {"BacklogWithoutConsumers"}),
     "a consumer restarts": (cluster() | {UNATTENDED: "0x50 5x10"}, set()),
+    "a dead group": (cluster() | {IDLE % "group": "5x61"}, {"GroupStopped"}),
+    "an offline device": (cluster() | {IDLE % "mqtt_session": "5x61", DEVICES: "5x61"}, set()),
+    "devices far behind": (cluster() | {DEVICES: "2000000x61"}, {"MqttBacklog"}),
     "more drops": (cluster() | {DISCARDED: "2x55 7x4"}, DROPS),
     "drops before the first scrape": (cluster() | {DISCARDED: "_x55 7x5"}, DROPS),
     "old drops after a gap in scrapes": (cluster() | {DISCARDED: "7x20 _x35 7x4"}, set()),

@@ -20,7 +20,7 @@ from broker.features.groups.store import GroupStore
 from broker.features.groups.translation import Translation
 from broker.topic.feature import TopicFeature
 from broker.topic.on_done import done
-from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
 from broker.topic.state.record_format import FeatureRecord
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
@@ -28,6 +28,8 @@ from metadata.unloaded_state import UnloadedState
 from tenants.policies import BacklogQuotaPolicy
 
 GROUP: Final = HoldKind("group", "consumer group", "unconsumed", True, "delete them")
+ATTENDED_MS: Final = 300_000
+"""How long after a commit a group counts as consuming. It is Kafka's `max.poll.interval.ms`."""
 
 
 class Groups(TopicFeature):
@@ -92,6 +94,16 @@ class Groups(TopicFeature):
             offsets[name] = min(position.offset, offsets.get(name, position.offset))
         for name, offset in offsets.items():
             yield Hold(GROUP, name, offset, keeps)
+
+    def backlog(self) -> KindBacklog | None:
+        """A partition does not know the members, so it goes by the time of the last commit."""
+        backlogs, total, unattended = group_backlogs(self._topic), 0, 0
+        attended_ms = self._context.clock.wall_ms() - ATTENDED_MS
+        for name, messages in backlogs.items():
+            position = self.positions.get(name)
+            total += messages
+            unattended += messages * (position is None or position.time_ms < attended_ms)
+        return KindBacklog(GROUP.code, total, unattended) if backlogs else None
 
     @property
     def in_use(self) -> bool:

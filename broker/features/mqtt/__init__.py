@@ -14,6 +14,7 @@ reasons.
 - `subscribing`: subscriptions, shared ones included.
 - `messages`: the form of an MQTT message in a batch.
 - `system_topics`, `stats`: the figures in `$SYS`, and in the topic's statistics.
+- `trace`: the state of one message in the sessions.
 - `links`: carries the events of each broker's clients to the owner.
 - `publishing`: stores what they publish.
 - `dispatch`: finds and sends the messages of each session.

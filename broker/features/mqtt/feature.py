@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from broker.features.mqtt.context import MqttContext
 from broker.features.mqtt.state import records
 from broker.features.mqtt.state.records import MqttChanged
 from broker.features.mqtt.state.store import MqttStore
-from broker.features.mqtt.stats import Behind, mqtt_stats, sessions_behind
+from broker.features.mqtt.stats import (
+    Behind,
+    mqtt_stats,
+    sessions_behind,
+    sessions_owed,
+    stored_from,
+)
 from broker.topic.feature import TopicFeature
-from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
 from broker.topic.retention.owed import Owed
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
@@ -63,7 +71,19 @@ class Mqtt(TopicFeature):
     def stats(self) -> MqttStats:
         running = self.coordinator
         problem = "" if running is None else running.problem or running.retained.problem
-        return mqtt_stats(self.store, self._behind(), self.connections, problem)
+        stats = mqtt_stats(self.store, self._behind(), self.connections, problem)
+        return replace(
+            stats, consumers=self.consumers, total_backlog_messages=self.backlog().messages
+        )
+
+    def backlog(self) -> KindBacklog:
+        count_from = partial(stored_from, self.store, self._topic.log.gaps, self._topic.owed.runs)
+        total = unattended = 0
+        for session, messages in sessions_owed(self.store, count_from):
+            total += messages
+            if messages and self.store.is_offline(session):
+                unattended += messages
+        return KindBacklog(MQTT_SESSION.code, total, unattended)
 
     def restore(self, record: MqttChanged) -> None:
         if not self._has_records:

@@ -134,8 +134,7 @@ class Forwarder:
             )
             return [], max(start, ordinal)
         if entries:
-            size_bytes = sum(len(one.entry.body) for one in entries)
-            fetcher.served(ordinal, entries[-1], size_bytes, uses_rate=False)
+            fetcher.continue_after(entries[-1])
         return entries, fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
 
     def _messages(self, fetched: Fetched, first: int) -> Iterator[_Outgoing]:

@@ -7,9 +7,11 @@ from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar, cast
 
-from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
+from broker.features.groups.feature import GROUP, group_backlogs, unloaded_group_backlogs
+from broker.features.mqtt.feature import Mqtt
 from broker.settings import MetricLimits
 from broker.topic.meters import Meters
+from broker.topic.retention.holds import SUBSCRIPTION, KindBacklog
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -21,11 +23,14 @@ from serverlib.metric_table import MetricTable, Value
 
 BY_TOPIC: Final = "{namespace,topic}"
 BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"
+BY_KIND: Final = "{namespace,topic,kind}"
 BY_PEER: Final = "{namespace,topic,peer}"
 BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
 
 _GROUP_BACKLOG: Final = "group_backlog_messages"
 _UNATTENDED: Final = "topic_backlog_without_consumers_messages"
+_OF_KIND: Final = "backlog_messages"
+_UNATTENDED_OF_KIND: Final = "backlog_without_consumers_messages"
 
 Source = TypeVar("Source")
 Labels = tuple[str, ...]
@@ -107,6 +112,10 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     ),
     "topic_consumers": _of_subscriptions(
         "Connected consumers and readers.", lambda one: len(one.consumers)
+    ),
+    "topic_mqtt_consumers": _of_topics(
+        "Connected MQTT clients that have a subscription.",
+        lambda one: mqtt.consumers if (mqtt := one.features.get(Mqtt)) else 0,
     ),
     "topic_throttled_producers": _of_topics(
         "Producers that the publish rate slows down.",
@@ -194,6 +203,13 @@ TOPIC_METRICS: Final = MetricTable(
     "magnetar_",
     {
         "By namespace and topic": {name + BY_TOPIC: one.text for name, one in _TOPIC.items()},
+        "By kind of consumer": {
+            _OF_KIND + BY_KIND: "Messages that consumers have not finished, summed over all of one"
+            " kind: `subscription` (which includes queues), `group` or `mqtt_session`.",
+            _UNATTENDED_OF_KIND + BY_KIND: "The part of `magnetar_backlog_messages` that waits for"
+            " subscriptions without a consumer, groups that have not committed for five minutes, or"
+            " offline MQTT sessions.",
+        },
         "By subscription": {
             name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()
         },
@@ -235,6 +251,10 @@ class TopicSnapshot:
         self.values[_GROUP_BACKLOG] = {
             labels: size for size, labels in heapq.nlargest(max_subscriptions, groups)
         }
+        self.values |= {_OF_KIND: {}, _UNATTENDED_OF_KIND: {}}
+        for key, series in self.series.items():
+            for topic in series.topics:
+                self._add_kinds(key, topic.holds.backlogs())
         self._linked: list[Labels] = []
         self.values |= self._replication()
 
@@ -250,7 +270,7 @@ class TopicSnapshot:
         groups_left = limits.subscriptions - len(cast("Sized", self.values[_GROUP_BACKLOG]))
         namespaces = {namespace for namespace, topic in self.series if namespace and not topic}
         stored = (one for one in topics if one[1].size_bytes or one[1].backlog_messages)
-        for name, state in sorted(stored, key=lambda one: -one[1].backlog_messages):
+        for name, state in sorted(stored, key=lambda one: -_total_backlog(one[1])):
             namespace = name.removeprefix("persistent://").rpartition("/")[0]
             groups = unloaded_group_backlogs(state)
             if (topics_left := topics_left - 1) >= 0:
@@ -268,11 +288,19 @@ class TopicSnapshot:
                     namespaces.add(namespace)
                 labels = namespace if namespace in namespaces else "", ""
             letters = sum(one.messages for one in state.backlogs if one.subscription == REDRIVE)
-            self._add("topic_backlog_messages", labels, state.backlog_messages)
-            self._add(_UNATTENDED, labels, state.backlog_messages - letters)
-            self._add("topic_group_backlog_messages", labels, sum(groups.values()))
+            total, of_features = state.backlog_messages, state.feature_backlogs
+            self._add_kinds(labels, [KindBacklog(SUBSCRIPTION.code, total, total - letters)])
+            self._add_kinds(labels, (KindBacklog(x, y, y) for x, y in of_features.items()))
+            self._add("topic_backlog_messages", labels, total)
+            self._add(_UNATTENDED, labels, total - letters)
+            self._add("topic_group_backlog_messages", labels, of_features.get(GROUP.code, 0))
             self._add("topic_backlog_bytes", labels, state.backlog_bytes)
             self._add("topic_stored_bytes", labels, state.size_bytes)
+
+    def _add_kinds(self, labels: Labels, backlogs: Iterable[KindBacklog]) -> None:
+        for one in backlogs:
+            self._add(_OF_KIND, (*labels, one.kind), one.messages)
+            self._add(_UNATTENDED_OF_KIND, (*labels, one.kind), one.unattended_messages)
 
     def _add(self, metric: str, labels: Labels, amount: int) -> None:
         series = cast("dict[Labels, float]", self.values[metric])
@@ -305,6 +333,10 @@ class TopicSnapshot:
                     }
         self._linked = [(namespace, peer) for namespace, _, peer in links]
         return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
+
+
+def _total_backlog(state: UnloadedState) -> int:
+    return state.backlog_messages + sum(state.feature_backlogs.values())
 
 
 def _subscription_label(name: str) -> str:

@@ -23,6 +23,7 @@ Modules, in reading order:
 - `stored_messages`: reads messages without consuming them
 - `search`: finds messages by key, content or expression
 - `routed_trace`, `local_trace`: report the state of one message
+- `local_feature_trace`, `exchange_trace`: add its groups, MQTT sessions and other queues
 - `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four

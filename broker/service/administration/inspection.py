@@ -26,6 +26,23 @@ class UsageReport(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class TraceTarget:
+    """A topic to which an exchange routes a message, and the key that the copy has there."""
+
+    topic: str
+    queue: str
+    """Empty for the topic of MQTT sessions."""
+    key: str
+    died_in: str = ""
+    """The message's own queue, if the copy would be its dead letter."""
+
+
+class OwnerTrace(NamedTuple):
+    trace: MessageTrace
+    targets: tuple[TraceTarget, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Symptoms:
     """The topics and partitions that may have a problem, worst first, and recent refusals."""
 
@@ -45,7 +62,7 @@ class Inspection(Protocol):
     ) -> PartitionMatches:
         """Do one step of a search at a partition's owner. With `max_messages` of 0, only count."""
 
-    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> OwnerTrace:
         """Trace a message at its partition's owner."""
 
     async def usage(self, prefix: str) -> UsageReport:

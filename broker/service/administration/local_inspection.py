@@ -15,7 +15,7 @@ from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration.inspection import Symptoms, UsageReport
+from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from broker.service.administration.local_trace import LocalTrace
 from broker.service.administration.search.pace import SearchPace
@@ -34,7 +34,7 @@ from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.topic import Topic
-from magnetar.admin.inspection_values import Finding, MessageTrace
+from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, TopicStats
 from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
@@ -66,7 +66,7 @@ class LocalInspection:
         self._broker = broker
         self._clock = clock
         self._pace = SearchPace(clock, broker.settings.limits.administration.search_share)
-        self._trace = LocalTrace(store)
+        self._trace = LocalTrace(broker, store)
 
     async def search(
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
@@ -76,11 +76,12 @@ class LocalInspection:
         wanted = min(max_messages, PAGE_ITEMS_MAX)
         return await (scan.run(position, wanted) if wanted else scan.count())
 
-    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
-        found = await self._trace.of(await self._broker.existing_topic(topic), message_id)
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> OwnerTrace:
+        found, targets = await self._trace.of(await self._broker.existing_topic(topic), message_id)
         if found.message is None:
-            return found
-        return replace(found, message=await self._decoder(topic).with_json(found.message))
+            return OwnerTrace(found)
+        message = await self._decoder(topic).with_json(found.message)
+        return OwnerTrace(replace(found, message=message), targets)
 
     def _decoder(self, topic: str) -> PayloadDecoder:
         return PayloadDecoder(self._broker.subjects, TopicName.parse(topic))

@@ -6,7 +6,9 @@ from dataclasses import replace
 from typing import Final
 
 from broker.api.half_messages import is_held
+from broker.service.administration.inspection import OwnerTrace
 from broker.service.administration.limits import PEEK_ENTRIES, PEEK_READ_BYTES
+from broker.service.administration.local_feature_trace import FeatureTrace
 from broker.service.administration.places import position_of
 from broker.service.administration.stored_messages import (
     check_ledger_of,
@@ -14,6 +16,7 @@ from broker.service.administration.stored_messages import (
     entry_of,
     message_of,
 )
+from broker.service.broker import Broker
 from broker.topic.dispatch.waiting import Wait
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
@@ -40,11 +43,12 @@ READ_ENTRIES: Final = 100
 class LocalTrace:
     """Reports a dead letter as acknowledged. `routed_trace` looks for it in its own topic."""
 
-    def __init__(self, store: MetadataStore) -> None:
+    def __init__(self, broker: Broker, store: MetadataStore) -> None:
+        self._broker = broker
         self._ledgers = LedgerRepository(store)
         self._members = ClusterMembers(store)
 
-    async def of(self, topic: Topic, message_id: MessageId | ScheduledId) -> MessageTrace:
+    async def of(self, topic: Topic, message_id: MessageId | ScheduledId) -> OwnerTrace:
         """Trace a message. Raises MessageNotFound or InvalidArgument."""
         if isinstance(message_id, ScheduledId):
             return await self._of_delayed(topic, message_id)
@@ -52,37 +56,40 @@ class LocalTrace:
         check_ledger_of(topic, position)
         if topic.log.was_trimmed(position.ledger_id):
             subscriptions = tuple(_trace_in(one, "acknowledged") for one in _sorted(topic))
-            return MessageTrace("deleted", subscriptions=subscriptions)
+            return OwnerTrace(MessageTrace("deleted", subscriptions=subscriptions))
         entry = await entry_of(topic, position)
         return await self._of_stored(topic, entry, max(position.batch_index, 0))
 
-    async def _of_stored(self, topic: Topic, entry: StoredEntry, index: int) -> MessageTrace:
+    async def _of_stored(self, topic: Topic, entry: StoredEntry, index: int) -> OwnerTrace:
         view = view_of(entry)
-        return MessageTrace(
+        trace = MessageTrace(
             "stored",
             message_of(entry, view, index, TopicName.parse(topic.name)),
             () if topic.memory else await self._bookies(entry.ledger_id, entry.entry_id),
             topic.replication.trace(entry.first_ordinal + index),
             tuple(_state_in(one, entry, view, index) for one in _sorted(topic)),
         )
+        return await FeatureTrace(self._broker, topic, entry, index).added_to(trace)
 
-    async def _of_delayed(self, topic: Topic, scheduled_id: ScheduledId) -> MessageTrace:
+    async def _of_delayed(self, topic: Topic, scheduled_id: ScheduledId) -> OwnerTrace:
         place = SchedulePlace(
             scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index
         )
         known, due = await topic.schedule.find(place)
         if known is not None and is_held(known.mark.due_ms):
-            return MessageTrace("delayed", warnings=("a half message is hidden until its commit",))
+            warning = "a half message is hidden until its commit"
+            return OwnerTrace(MessageTrace("delayed", warnings=(warning,)))
         if known is not None and due is not None:
             is_in_place = place.ledger_id in topic.log.managed.record.schedule_ledgers
-            return MessageTrace(
+            trace = MessageTrace(
                 "delayed",
                 delayed_message_of(due, known.mark.due_ms, TopicName.parse(topic.name)),
                 await self._bookies(place.ledger_id, place.entry_id) if is_in_place else (),
                 topic.replication.trace(place),
             )
+            return OwnerTrace(trace)
         if known is not None and known.state is State.CANCELLED:
-            return MessageTrace("cancelled")
+            return OwnerTrace(MessageTrace("cancelled"))
         if known is not None and (found := await _find_fired(topic, place, known.mark)):
             entry, index = found
             if entry.removed >> index & 1:

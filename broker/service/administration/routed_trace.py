@@ -1,4 +1,4 @@
-"""Traces a message at its owner, and adds its copies in the dead-letter topics."""
+"""Traces a message at its owner, and adds its copies in dead-letter topics and queues."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from dataclasses import replace
 from typing import Final
 
 from broker.service.administration.catalog import AdministeredCatalog
+from broker.service.administration.exchange_trace import ExchangeTrace
+from broker.service.administration.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
@@ -42,9 +44,7 @@ class RoutedTrace:
         name = next((one for one in names if one.partition == message_id.partition), None)
         if name is None:
             raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
-        trace = await self._routing.at_owner(
-            name, lambda owner, full: owner.inspection.trace(full, message_id)
-        )
+        trace, targets = await self._at_owner(name, message_id)
         if trace.message is not None:
             message_id = trace.message.message_id
         elif isinstance(message_id, MessageId):
@@ -55,7 +55,17 @@ class RoutedTrace:
                 f"message {message_id} of {name.full} never existed, or it was deleted after every"
                 " subscription had acknowledged it"
             )
-        return trace
+        return await ExchangeTrace(self._search, self._of_copy, self._clock).completed(
+            trace, targets
+        )
+
+    async def _at_owner(self, name: TopicName, message_id: MessageId | ScheduledId) -> OwnerTrace:
+        return await self._routing.at_owner(
+            name, lambda owner, full: owner.inspection.trace(full, message_id)
+        )
+
+    async def _of_copy(self, copy: StoredMessage) -> OwnerTrace:
+        return await self._at_owner(TopicName.parse(copy.topic_name), copy.message_id)
 
     async def _with_dead_letters(
         self, trace: MessageTrace, name: TopicName, message_id: str
@@ -71,7 +81,7 @@ class RoutedTrace:
         topics = {one.dead_letter_topic for one in trace.subscriptions if one.state in _SETTLED}
         until_s = self._clock.monotonic_s() + DEAD_LETTERS_S
         letters: list[StoredMessage] = []
-        warnings = []
+        warnings = [*trace.warnings]
         for topic in await self._catalog.existing_among(sorted(topics)):
             if problem := await self._collect(topic, query, until_s, letters):
                 warnings.append(

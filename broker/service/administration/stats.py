@@ -8,6 +8,7 @@ from broker.api.requests import SubscriptionKind
 from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
+from broker.features.queues.feature import Queues
 from broker.service.administration.merging import group_of_members
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.retention import space_report
@@ -88,6 +89,9 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         groups=tuple(GroupStats(*one) for one in sorted(group_backlogs(topic).items())),
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=topic.backlogs.stats(),
+        queue=queues.own.queue.name
+        if (queues := topic.features.get(Queues)) and queues.own
+        else "",
     )
 
 

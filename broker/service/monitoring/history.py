@@ -59,10 +59,10 @@ class BrokerHistory:
         topics, backlog, size_bytes = self._registry.all(), 0, 0
         for name, state in self._inventory.unloaded():
             if self._registry.get(name) is None:
-                backlog += state.backlog_messages
+                backlog += state.backlog_messages + sum(state.feature_backlogs.values())
                 size_bytes += state.size_bytes
         for number, topic in enumerate(topics, 1):
-            backlog += sum(one.backlog_messages for one in topic.state.subscriptions.values())
+            backlog += sum(one.messages for one in topic.holds.backlogs())
             size_bytes += topic.log.managed.size_bytes
             if number % TOPICS_PER_TURN == 0:
                 await yield_to_loop()

@@ -59,29 +59,39 @@ class TopicUsage(NamedTuple):
     scheduled_messages: int = 0
     incoming_per_second: float = 0.0
     outgoing_per_second: float = 0.0
+    feature_backlog_messages: int = 0
+    """The sum over all Kafka groups and MQTT sessions."""
     replication: tuple[ReplicationStats, ...] = ()
     queue: QueueUsage | None = None
     """The figures of a loaded queue. An unloaded topic has them if it may be a queue, and the
     other fields do not tell its length.
     """
 
+    @property
+    def total_backlog_messages(self) -> int:
+        """The backlog that people are shown: that of all kinds of consumers."""
+        return self.backlog_messages + self.feature_backlog_messages
+
 
 def usage_of_loaded(topic: Topic, owner: str, now_s: float) -> TopicUsage:
     subscriptions = topic.state.subscriptions
     redrive = subscriptions.get(REDRIVE)
+    own, *of_features = topic.holds.backlogs()
+    traffic = [one.dispatcher.traffic for one in topic.subscriptions()]
+    traffic += [topic.fetcher.traffic] if topic.fetcher else []
     return TopicUsage(
         topic.name,
         loaded=True,
         storage_bytes=topic.log.managed.size_bytes,
-        backlog_messages=sum(one.backlog_messages for one in subscriptions.values()),
+        backlog_messages=own.messages,
+        feature_backlog_messages=sum(one.messages for one in of_features),
         dead_letters=0 if redrive is None else redrive.backlog_messages,
         subscriptions=len(subscriptions),
-        consumers=sum(len(one.consumers) for one in subscriptions.values()),
+        consumers=sum(len(one.consumers) for one in subscriptions.values())
+        + sum(one.consumers for one in topic.features),
         scheduled_messages=topic.schedule.count,
         incoming_per_second=topic.publishing.traffic.read(now_s).messages_per_second,
-        outgoing_per_second=sum(
-            one.dispatcher.traffic.read(now_s).messages_per_second for one in topic.subscriptions()
-        ),
+        outgoing_per_second=sum(one.read(now_s).messages_per_second for one in traffic),
         replication=topic.replication.peers() if topic.policies.replication_clusters else (),
         queue=_loaded_queue(topic, owner, now_s),
     )
@@ -132,6 +142,7 @@ def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
         backlog_messages=state.backlog_messages,
         dead_letters=sum(one.messages for one in state.backlogs if one.subscription == REDRIVE),
         subscriptions=state.subscriptions,
+        feature_backlog_messages=sum(state.feature_backlogs.values()),
         queue=_unloaded_queue(state),
     )
 
@@ -171,5 +182,6 @@ def _sum(one: TopicUsage, other: TopicUsage) -> TopicUsage:
         one.scheduled_messages + other.scheduled_messages,
         one.incoming_per_second + other.incoming_per_second,
         one.outgoing_per_second + other.outgoing_per_second,
+        one.feature_backlog_messages + other.feature_backlog_messages,
         one.replication + other.replication,
     )

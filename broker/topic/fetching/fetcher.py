@@ -222,20 +222,23 @@ class Fetcher:
         if len(self._positions) > MAX_POSITIONS:
             del self._positions[next(iter(self._positions))]
 
-    def served(
-        self, first_offset: int, last: Fetched, size_bytes: int, *, uses_rate: bool = True
-    ) -> None:
-        """Count the entries that a client gets, and prepare for its next fetch.
-
-        Without `uses_rate`, the caller applies the dispatch rate when it delivers the messages.
-        """
-        self._remember(last.entry.end_ordinal, last.entry.position)
+    def served(self, first_offset: int, last: Fetched, size_bytes: int) -> None:
+        """Count the entries that a client gets, and prepare for its next fetch."""
+        self.continue_after(last)
         messages = self._log.messages_between(first_offset, last.entry.end_ordinal)
+        self.count(messages, size_bytes)
+        for queue in self._host.dispatch_rates:
+            if queue.rate.limit:
+                queue.rate.take(messages, size_bytes, self._clock.monotonic_s())
+
+    def continue_after(self, last: Fetched) -> None:
+        """Prepare for a read of the following entry."""
+        self._remember(last.entry.end_ordinal, last.entry.position)
+
+    def count(self, messages: int, size_bytes: int) -> None:
+        """Add delivered messages to the topic's outgoing traffic."""
         self.traffic.count(messages, size_bytes)
         self._host.meters.outgoing.count(messages, size_bytes)
-        for queue in self._host.dispatch_rates:
-            if uses_rate and queue.rate.limit:
-                queue.rate.take(messages, size_bytes, self._clock.monotonic_s())
 
     async def find_time(self, time_ms: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first message that is not earlier, if any."""

@@ -112,6 +112,7 @@ class BacklogSummary:
             tuple(backlogs),
             tuple(others),
             *self._compactor.ages.last_read(),
+            totals=tuple((x.kind, x.messages) for x in self._holds.backlogs()[1:] if x.messages),
         )
 
     def _behind(self) -> list[_Behind]:

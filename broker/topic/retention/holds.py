@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from broker.api.transactions import shown
+from magnetar.dead_letter import REDRIVE
 
 if TYPE_CHECKING:
     from broker.topic.topic import Topic
@@ -59,6 +60,16 @@ class Hold(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.kind.noun} {self.name!r}" if self.name else self.kind.noun
+
+
+class KindBacklog(NamedTuple):
+    """The backlog of all consumers of one kind, such as all groups. Each counts for itself."""
+
+    kind: str
+    """The `HoldKind.code`."""
+    messages: int
+    unattended_messages: int
+    """The part that nobody is consuming."""
 
 
 class Holds:
@@ -137,6 +148,17 @@ class Holds:
         if hold.messages is not None:
             return hold.messages
         return topic.log.messages_between(hold.ordinal, topic.log.end_ordinal)
+
+    def backlogs(self) -> list[KindBacklog]:
+        """Return the backlog of the subscriptions, and then those of the features' consumers."""
+        own = self._topic.state.subscriptions.values()
+        unattended = (one for one in own if not one.consumers and one.name != REDRIVE)
+        total = KindBacklog(
+            SUBSCRIPTION.code,
+            sum(one.backlog_messages for one in own),
+            sum(one.backlog_messages for one in unattended),
+        )
+        return [total, *filter(None, (one.backlog() for one in self._topic.features))]
 
     def preventing_deletion(self) -> list[Hold]:
         """Return the holds that only a forced deletion of the topic may ignore."""

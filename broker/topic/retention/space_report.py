@@ -137,7 +137,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         first = await log.first_ordinal_of(info.ledger_id)
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
-        holders = [_holder(one) for one in keeping[:SHOWN_HOLDS] if one.ordinal < end]
+        holders = [_holder(topic, one) for one in keeping[:SHOWN_HOLDS] if one.ordinal < end]
         if not info.closed_ms:
             holders.insert(0, Holder(Reason.OPEN, Reason.OPEN.value))
         if not holders and info.ledger_id in kept:
@@ -163,9 +163,11 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     return found
 
 
-def _holder(hold: holds.Hold) -> Holder:
+def _holder(topic: Topic, hold: holds.Hold) -> Holder:
     reason = Reason[hold.kind.reason.upper()]
     text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
+    if hold.kind is holds.FIRST_SUBSCRIPTION and topic.holds.backlogs()[1:]:
+        text = "the topic has no retention time, and groups or MQTT sessions alone free nothing"
     return Holder(reason, text, hold.name if hold.kind is holds.SUBSCRIPTION else "", hold.ordinal)
 
 
@@ -244,7 +246,7 @@ def _owed(topic: Topic) -> list[LedgerSpace]:
     state, found = topic.owed.runs.state, []
     sparse = [one for one in topic.holds if one.kind.is_sparse]
     for run in state.runs:
-        holders = [_holder(one) for one in sparse if one.ordinal < run.horizon]
+        holders = [_holder(topic, one) for one in sparse if one.ordinal < run.horizon]
         held_by = tuple(holders or [Holder(Reason.DUE, Reason.DUE.value)])
         sizes = run.blocks, run.size_bytes
         found.append(LedgerSpace(run.ledger_id, LedgerUse.OWED, *sizes, run.start, 0, held_by))

@@ -25,6 +25,7 @@ Modules:
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 - `values`, `topic_values`, `schedule_values`, `inspection_values`, `exchange_values`: the result
   types, which brokers use too.
+- `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.
 - `pages`: selects a page of a list.
 - `sync`: the blocking version of the API.
 - `transport`: the interface that carries a call to a broker.

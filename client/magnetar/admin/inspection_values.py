@@ -53,21 +53,25 @@ class PeerTrace:
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionTrace:
-    """The state of a message in one subscription.
+    """The state of a message in one subscription, Kafka group, MQTT session or queue.
 
     Attributes:
-        name: The subscription's name.
+        name: Its name. That of a session is the client id, or the filter of a shared subscription.
         state: `"waiting"` for its first delivery, `"held"` by a consumer, `"failed"` and waiting
             for redelivery, `"dead_lettering"`, `"dead_lettered"`, `"filtered"` by the
             subscription's filter, or `"acknowledged"`. A message that was skipped, has expired or
-            precedes the subscription's start counts as acknowledged.
+            precedes the subscription's start counts as acknowledged. The state is `"unknown"` if
+            `reason` says why it cannot be known.
         member: The member of a broadcast group, or empty.
         consumer: The name of the consumer that holds the message.
         failures: The number of failed deliveries. An acknowledgement resets it.
-        reason: The reason that the consumer gave for the last failure.
+        reason: The reason that the consumer gave for the last failure, or a note on the state.
         redeliver_at_ms: The end of the redelivery delay, in milliseconds since the epoch, or 0.
         dead_letter_topic: The subscription's dead-letter topic.
         dead_letter_id: The id of the message's copy in that topic, or None.
+        kind: `"group"`, `"mqtt_session"` or `"queue"`. Empty for a subscription of the topic.
+        topic: The topic of the copy that an exchange has made, or empty.
+        message_id: The id of that copy, or None.
     """
 
     name: str
@@ -79,6 +83,9 @@ class SubscriptionTrace:
     redeliver_at_ms: int = 0
     dead_letter_topic: str = ""
     dead_letter_id: MessageId | None = None
+    kind: str = ""
+    topic: str = ""
+    message_id: MessageId | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +100,10 @@ class MessageTrace:
         peers: Its state in each cluster that the topic replicates to.
         subscriptions: Its state in each subscription, sorted by name.
         warnings: Descriptions of what could not be checked.
+        others: Its state in each Kafka group and MQTT session, and in the other queues of its
+            exchange.
+        exchange: The exchange that has routed it, or empty.
+        routing_key: Its routing key at that exchange.
     """
 
     state: str
@@ -101,6 +112,9 @@ class MessageTrace:
     peers: tuple[PeerTrace, ...] = ()
     subscriptions: tuple[SubscriptionTrace, ...] = ()
     warnings: tuple[str, ...] = ()
+    others: tuple[SubscriptionTrace, ...] = ()
+    exchange: str = ""
+    routing_key: str = ""
 
 
 @dataclass(frozen=True, slots=True)

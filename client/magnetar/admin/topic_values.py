@@ -395,6 +395,9 @@ class MqttStats:
         backlog_messages: The number of messages that it is owed. It is an upper bound if its
             queue has been full since before the topic was loaded.
         problem: The reason why the clients wait for the topic's messages, or empty.
+        consumers: The number of connected clients that have a subscription.
+        total_backlog_messages: The sum of the messages that each session and each shared
+            subscription is owed.
     """
 
     connections: int = 0
@@ -406,6 +409,8 @@ class MqttStats:
     slowest_session: str = ""
     backlog_messages: int = 0
     problem: str = ""
+    consumers: int = 0
+    total_backlog_messages: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -457,7 +462,7 @@ class TopicStats:
         created_ms: The creation time, in milliseconds since the epoch.
         terminated: Whether the topic no longer accepts messages.
         incoming: The traffic from producers.
-        outgoing: The traffic to the consumers of all subscriptions.
+        outgoing: The traffic to the consumers of all subscriptions, groups and MQTT sessions.
         messages: The number of stored messages, or -1 if it is currently unknown.
         entries: The number of stored entries. Each entry is a batch of messages.
         storage_bytes: The size of one copy of the stored entries.
@@ -487,6 +492,7 @@ class TopicStats:
             Empty in any other topic.
         compaction: The state of compaction. None if the topic is not compacted.
         groups: The Kafka consumer groups that have committed an offset.
+        queue: The name of the queue that the subscription `queue` belongs to, or empty.
         mqtt: The MQTT sessions. None if no MQTT client has used the topic.
         holds: Who still needs messages, largest backlog first. A partition lists up to 100 of each
             kind, but only the slowest MQTT session.
@@ -524,6 +530,7 @@ class TopicStats:
     groups: tuple[GroupStats, ...] = ()
     mqtt: MqttStats | None = None
     holds: tuple[HoldStats, ...] = ()
+    queue: str = ""
 
 
 @dataclass(frozen=True, slots=True)

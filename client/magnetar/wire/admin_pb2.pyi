@@ -3499,6 +3499,7 @@ class TopicStats(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     COMPACTION_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
     MQTT_FIELD_NUMBER: _builtins.int
     HOLDS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
@@ -3529,6 +3530,8 @@ class TopicStats(_message.Message):
     """If not empty, the reason why this cluster refuses producers."""
     draining: _builtins.str
     """In a partition that a resize has removed, why it is not deleted yet."""
+    queue: _builtins.str
+    """The name of the queue that the subscription "queue" belongs to."""
     @_builtins.property
     def incoming(self) -> Global___Traffic: ...
     @_builtins.property
@@ -3602,12 +3605,13 @@ class TopicStats(_message.Message):
         draining: _builtins.str = ...,
         compaction: Global___CompactionStats | None = ...,
         groups: _abc.Iterable[Global___GroupStats] | None = ...,
+        queue: _builtins.str = ...,
         mqtt: Global___MqttStats | None = ...,
         holds: _abc.Iterable[Global___HoldStats] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3662,6 +3666,8 @@ class MqttStats(_message.Message):
     SLOWEST_SESSION_FIELD_NUMBER: _builtins.int
     BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    TOTAL_BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     connections: _builtins.int
     sessions: _builtins.int
     subscriptions: _builtins.int
@@ -3674,6 +3680,10 @@ class MqttStats(_message.Message):
     """The topic's messages from that one on."""
     problem: _builtins.str
     """Why the clients wait for the topic's messages."""
+    consumers: _builtins.int
+    """The connected clients that have a subscription."""
+    total_backlog_messages: _builtins.int
+    """The sum over the sessions and shared subscriptions."""
     def __init__(
         self,
         *,
@@ -3686,10 +3696,12 @@ class MqttStats(_message.Message):
         slowest_session: _builtins.str = ...,
         backlog_messages: _builtins.int = ...,
         problem: _builtins.str = ...,
+        consumers: _builtins.int = ...,
+        total_backlog_messages: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "connections", b"connections", "problem", b"problem", "queued_messages", b"queued_messages", "retained_bytes", b"retained_bytes", "retained_messages", b"retained_messages", "sessions", b"sessions", "slowest_session", b"slowest_session", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "connections", b"connections", "consumers", b"consumers", "problem", b"problem", "queued_messages", b"queued_messages", "retained_bytes", b"retained_bytes", "retained_messages", b"retained_messages", "sessions", b"sessions", "slowest_session", b"slowest_session", "subscriptions", b"subscriptions", "total_backlog_messages", b"total_backlog_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5101,6 +5113,9 @@ class SubscriptionTrace(_message.Message):
     REDELIVER_AT_MS_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    MESSAGE_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     state: _builtins.str
     """"waiting", "held", "failed", "dead_lettering", "dead_lettered", "filtered" or "acknowledged"."""
@@ -5110,8 +5125,14 @@ class SubscriptionTrace(_message.Message):
     reason: _builtins.str
     redeliver_at_ms: _builtins.int
     dead_letter_topic: _builtins.str
+    kind: _builtins.str
+    """"group", "mqtt_session" or "queue". Empty for a subscription."""
+    topic: _builtins.str
+    """With `message_id`, the copy that an exchange has made."""
     @_builtins.property
     def dead_letter_id(self) -> Global___MessageIdData: ...
+    @_builtins.property
+    def message_id(self) -> Global___MessageIdData: ...
     def __init__(
         self,
         *,
@@ -5124,10 +5145,13 @@ class SubscriptionTrace(_message.Message):
         redeliver_at_ms: _builtins.int = ...,
         dead_letter_topic: _builtins.str = ...,
         dead_letter_id: Global___MessageIdData | None = ...,
+        kind: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        message_id: Global___MessageIdData | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["dead_letter_id", b"dead_letter_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["dead_letter_id", b"dead_letter_id", "message_id", b"message_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "dead_letter_id", b"dead_letter_id", "dead_letter_topic", b"dead_letter_topic", "failures", b"failures", "member", b"member", "name", b"name", "reason", b"reason", "redeliver_at_ms", b"redeliver_at_ms", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer", b"consumer", "dead_letter_id", b"dead_letter_id", "dead_letter_topic", b"dead_letter_topic", "failures", b"failures", "kind", b"kind", "member", b"member", "message_id", b"message_id", "name", b"name", "reason", b"reason", "redeliver_at_ms", b"redeliver_at_ms", "state", b"state", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5143,8 +5167,13 @@ class MessageTrace(_message.Message):
     PEERS_FIELD_NUMBER: _builtins.int
     SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
+    EXCHANGE_FIELD_NUMBER: _builtins.int
+    ROUTING_KEY_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """"stored", "delayed", "cancelled" or "deleted"."""
+    exchange: _builtins.str
+    routing_key: _builtins.str
     @_builtins.property
     def message(self) -> Global___StoredMessage: ...
     @_builtins.property
@@ -5155,6 +5184,10 @@ class MessageTrace(_message.Message):
     def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionTrace]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def others(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionTrace]:
+        """Its state in groups, MQTT sessions and other queues."""
+
     def __init__(
         self,
         *,
@@ -5164,14 +5197,47 @@ class MessageTrace(_message.Message):
         peers: _abc.Iterable[Global___PeerTrace] | None = ...,
         subscriptions: _abc.Iterable[Global___SubscriptionTrace] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        others: _abc.Iterable[Global___SubscriptionTrace] | None = ...,
+        exchange: _builtins.str = ...,
+        routing_key: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "message", b"message", "peers", b"peers", "state", b"state", "subscriptions", b"subscriptions", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "exchange", b"exchange", "message", b"message", "others", b"others", "peers", b"peers", "routing_key", b"routing_key", "state", b"state", "subscriptions", b"subscriptions", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MessageTrace: _TypeAlias = MessageTrace  # noqa: Y015
+
+@_typing.final
+class TraceTarget(_message.Message):
+    """The fields are described in broker.service.administration.inspection."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    DIED_IN_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    queue: _builtins.str
+    key: _builtins.str
+    died_in: _builtins.str
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        queue: _builtins.str = ...,
+        key: _builtins.str = ...,
+        died_in: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["died_in", b"died_in", "key", b"key", "queue", b"queue", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TraceTarget: _TypeAlias = TraceTarget  # noqa: Y015
 
 @_typing.final
 class TraceMessageReply(_message.Message):
@@ -5179,19 +5245,25 @@ class TraceMessageReply(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     TRACE_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
     def trace(self) -> Global___MessageTrace: ...
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___TraceTarget]:
+        """Only for a forwarded request."""
+
     def __init__(
         self,
         *,
         error: _broker_pb2.Error | None = ...,
         trace: Global___MessageTrace | None = ...,
+        targets: _abc.Iterable[Global___TraceTarget] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "trace", b"trace"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "trace", b"trace"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "targets", b"targets", "trace", b"trace"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5356,6 +5428,7 @@ class TopicUsage(_message.Message):
     SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
     INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
     OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    FEATURE_BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -5370,6 +5443,7 @@ class TopicUsage(_message.Message):
     scheduled_messages: _builtins.int
     incoming_per_second: _builtins.float
     outgoing_per_second: _builtins.float
+    feature_backlog_messages: _builtins.int
     @_builtins.property
     def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
     @_builtins.property
@@ -5389,12 +5463,13 @@ class TopicUsage(_message.Message):
         scheduled_messages: _builtins.int = ...,
         incoming_per_second: _builtins.float = ...,
         outgoing_per_second: _builtins.float = ...,
+        feature_backlog_messages: _builtins.int = ...,
         replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
         queue: Global___QueueUsage | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "feature_backlog_messages", b"feature_backlog_messages", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -64,6 +64,7 @@ class Delivery:
         commit: Callable[[], None],
     ) -> None:
         self._host = host
+        self._fetcher = host.open_fetcher()
         self._commit = commit
         self._store = store
         self._clock = context.clock
@@ -338,6 +339,7 @@ class Delivery:
         size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
         traffic = self._store.traffic
+        self._fetcher.count(1, size_bytes - OVERHEAD_BYTES)
         traffic.sent += 1
         traffic.sent_bytes += len(stored.message.payload)
         if (throttle := self._throttles[session]).queues:

@@ -91,8 +91,7 @@ class Routing:
         if known_from != self._transactions.known_from:  # an abort may have been forgotten
             return await self._read_log(ordinal)
         if entries:
-            size_bytes = sum(len(one.entry.body) for one in entries)
-            self._fetcher.served(ordinal, entries[-1], size_bytes, uses_rate=False)
+            self._fetcher.continue_after(entries[-1])
         end = self._fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
         aborted = self._transactions.aborted
         return [one.entry for one in entries if one.entry.first_ordinal not in aborted], end

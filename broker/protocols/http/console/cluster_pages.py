@@ -56,7 +56,7 @@ async def _overview(call: Call) -> Values:
     minutes = call.number("minutes", 0, CHART_MINUTES[-1]) or fitting
     if history is not None:
         charts = charts_of(history.samples, now_ms - minutes * 60_000, now_ms)
-    behind = (one for one in usage.topics if one.backlog_messages)
+    behind = (one for one in usage.topics if one.total_backlog_messages)
     internal = await call.broker.internal_topics.among(one.name for one in usage.topics)
     return {
         "topic_count": len(usage.topics) - len(internal),
@@ -70,7 +70,7 @@ async def _overview(call: Call) -> Values:
         ),
         "is_healthy": all(one.severity == "note" for one in findings),
         "usage": usage,
-        "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.backlog_messages),
+        "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.total_backlog_messages),
         "charts": charts,
         "minutes": minutes,
         "minute_choices": CHART_MINUTES,

@@ -63,7 +63,8 @@ async def _trace(call: Call) -> Values:
         status = 404 if isinstance(error, MessageNotFound) else 400
         return values | {"problem": str(error), "status": status}
     columns = {"name": lambda one: one.name, "state": lambda one: one.state}
-    states = Listing("states", trace.subscriptions, call.query, columns, page_rows=PAGE_MESSAGES)
+    rows = (*trace.subscriptions, *trace.others)
+    states = Listing("states", rows, call.query, columns, page_rows=PAGE_MESSAGES)
     return values | {"trace": trace, "states": states}
 
 

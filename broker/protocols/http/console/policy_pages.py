@@ -95,7 +95,7 @@ async def _ask_if_destructive(call: Call) -> Question | None:
     topics = [one for one in usage.topics if call.topic in ("", one.name)]
     is_known = usage.complete and not usage.silent_brokers and all(one.known for one in topics)
     if drops_backlog and is_known:
-        backlog = counted(sum(one.backlog_messages for one in topics), "unconsumed message")
+        backlog = counted(sum(one.total_backlog_messages for one in topics), "unconsumed message")
         text = f"Up to {backlog} can be dropped at once."
     elif drops_backlog:
         text = f"An unknown number of unconsumed messages can be dropped at once. {_INCOMPLETE}"

@@ -44,7 +44,7 @@ async def _groups(
             groups[name] = Group(
                 name,
                 one.topics + (topic.name not in internal),
-                one.backlog_messages + topic.backlog_messages,
+                one.backlog_messages + topic.total_backlog_messages,
                 one.storage_bytes + topic.storage_bytes,
             )
     columns = {

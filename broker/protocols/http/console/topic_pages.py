@@ -24,7 +24,8 @@ from broker.protocols.http.console.page import (
 )
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
-from magnetar.admin.topic_values import ConsumerStats, LedgerSpace
+from magnetar.admin.backlog_rows import backlog_rows
+from magnetar.admin.topic_values import ConsumerStats, LedgerSpace, TopicStats
 from magnetar.topic import TopicName
 from metadata.ledgers import LedgerMetadata, LedgerState
 
@@ -53,7 +54,7 @@ def topic_listing(call: Call, topics: Iterable[TopicUsage], sort: str = "") -> L
         "name": lambda one: one.name.partition("://")[2],
         "in": lambda one: one.incoming_per_second,
         "out": lambda one: one.outgoing_per_second,
-        "backlog": lambda one: one.backlog_messages,
+        "backlog": lambda one: one.total_backlog_messages,
         "storage": lambda one: one.storage_bytes,
         "consumers": lambda one: one.consumers,
         "delayed": lambda one: one.scheduled_messages,
@@ -104,9 +105,12 @@ async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
 async def _topic(call: Call) -> Values:
     api, query = call.administration, call.query
     stats = await api.topics.topics.stats(call.topic)
+    rows = backlog_rows(stats)
     producers = {one.name: one for one in stats.producers}
     return {
         "stats": stats,
+        "backlog": _backlog_of(stats),
+        "backlog_of": _backlog_of,
         "size": sum(not one.draining for one in stats.partitions),
         "own_subscriptions": {
             one.name
@@ -116,13 +120,13 @@ async def _topic(call: Call) -> Values:
         "findings": api.diagnosis.of_topics([stats])[:SHORT_PAGE_ROWS],
         "subscriptions": Listing(
             "subscriptions",
-            stats.subscriptions,
+            rows,
             query,
             {
                 "name": lambda one: one.name,
                 "backlog": lambda one: one.backlog_messages,
                 "age": lambda one: -(one.oldest_backlog_ms or 1 << 62),
-                "out": lambda one: one.outgoing.messages_per_second,
+                "out": lambda one: one.messages_per_second or 0,
             },
             page_rows=SHORT_PAGE_ROWS,
         ),
@@ -144,12 +148,17 @@ async def _topic(call: Call) -> Values:
                 "owner": lambda one: one[1].owner,
                 "number": lambda one: one[0],
                 "in": lambda one: one[1].incoming.messages_per_second,
+                "backlog": lambda one: _backlog_of(one[1]),
                 "storage": lambda one: one[1].storage_bytes,
             },
             "number",
             SHORT_PAGE_ROWS,
         ),
     }
+
+
+def _backlog_of(stats: TopicStats) -> int:
+    return sum(one.backlog_messages for one in backlog_rows(stats))
 
 
 async def _storage(call: Call) -> Values:
@@ -211,7 +220,7 @@ async def _ask_to_delete(call: Call) -> Question:
         stored += f", {counted(stats.scheduled_messages, 'delayed message')}"
     return Question(
         f"Delete {short_name(call.topic)}?",
-        f"This deletes {stored} and {counted(len(stats.subscriptions), 'subscription')}, and"
+        f"This deletes {stored} and {counted(len(backlog_rows(stats)), 'subscription')}, and"
         " disconnects its clients. It cannot be undone.",
         "Delete topic",
     )

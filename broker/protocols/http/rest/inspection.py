@@ -11,6 +11,7 @@ from pydantic import Field
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.search.values import SearchQuery
+from magnetar.admin.inspection_values import SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.scheduled_id import parse_any_id
 
@@ -76,7 +77,7 @@ class StateAtPeer(Model):
 
 
 class StateInSubscription(Model):
-    """The state of a message in one subscription."""
+    """The state of a message in one subscription, Kafka group, MQTT session or queue."""
 
     name: str
     member: str
@@ -87,6 +88,9 @@ class StateInSubscription(Model):
     redeliver_at_ms: int
     dead_letter_topic: str
     dead_letter_id: str | None = None
+    kind: str
+    topic: str
+    message_id: str | None = None
 
 
 class Trace(Model):
@@ -97,6 +101,9 @@ class Trace(Model):
     bookies: dict[str, str]
     peers: list[StateAtPeer]
     subscriptions: list[StateInSubscription]
+    others: list[StateInSubscription]
+    exchange: str
+    routing_key: str
     warnings: list[str]
 
 
@@ -173,6 +180,11 @@ async def _search(call: Call) -> Matches:
     )
 
 
+def _state(one: SubscriptionTrace) -> StateInSubscription:
+    ids = {"dead_letter_id": one.dead_letter_id, "message_id": one.message_id}
+    return StateInSubscription(**asdict(one) | {name: x and str(x) for name, x in ids.items()})
+
+
 async def _trace(call: Call) -> Trace:
     found = await call.administration.trace.of(call.topic, parse_any_id(call.path["messageId"]))
     return Trace(
@@ -180,12 +192,10 @@ async def _trace(call: Call) -> Trace:
         message=None if found.message is None else _match(found.message),
         bookies={one.bookie_id: one.state for one in found.bookies},
         peers=[StateAtPeer(**asdict(one)) for one in found.peers],
-        subscriptions=[
-            StateInSubscription(
-                **asdict(one) | {"dead_letter_id": one.dead_letter_id and str(one.dead_letter_id)}
-            )
-            for one in found.subscriptions
-        ],
+        subscriptions=[_state(one) for one in found.subscriptions],
+        others=[_state(one) for one in found.others],
+        exchange=found.exchange,
+        routing_key=found.routing_key,
         warnings=[*found.warnings],
     )
 

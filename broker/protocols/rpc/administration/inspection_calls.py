@@ -6,7 +6,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final
 
-from broker.service.administration.inspection import Symptoms, UsageReport
+from broker.service.administration.inspection import OwnerTrace, Symptoms, TraceTarget, UsageReport
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.search.values import (
     PartitionMatches,
@@ -69,8 +69,13 @@ class InspectionCalls:
         self, request: pb.TraceMessageRequest, reply: pb.TraceMessageReply
     ) -> None:
         message_id = (scheduled_id_of if request.scheduled else id_of)(request.message_id)
-        trace = self._here.trace if request.forwarded else self._trace.of
-        fill(reply.trace, await trace(request.topic, message_id))
+        if request.forwarded:
+            trace, targets = await self._here.trace(request.topic, message_id)
+            for one in targets:
+                fill(reply.targets.add(), one)
+        else:
+            trace = await self._trace.of(request.topic, message_id)
+        fill(reply.trace, trace)
 
     async def Diagnose(self, request: pb.DiagnoseRequest, reply: pb.DiagnoseReply) -> None:
         for one in await self._diagnosis.findings(request.topic):
@@ -132,14 +137,15 @@ class RemoteInspection:
         reply.matches.ClearField("messages")
         return replace(read(PartitionMatches, reply.matches), messages=tuple(messages))
 
-    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
+    async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> OwnerTrace:
         request = pb.TraceMessageRequest(
             topic=topic,
             message_id=id_message(message_id),
             scheduled=isinstance(message_id, ScheduledId),
         )
         reply = await invoke(self._transport, "TraceMessage", request, pb.TraceMessageReply)
-        return read(MessageTrace, reply.trace)
+        targets = tuple(read(TraceTarget, one) for one in reply.targets)
+        return OwnerTrace(read(MessageTrace, reply.trace), targets)
 
     async def usage(self, prefix: str) -> UsageReport:
         request = pb.ListTopicUsageRequest(prefix=prefix)

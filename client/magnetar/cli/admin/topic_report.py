@@ -9,6 +9,7 @@ import typer
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
+    from magnetar.admin.backlog_rows import BacklogRow
     from magnetar.admin.topic_values import (
         Holder,
         ReplicationStats,
@@ -23,6 +24,9 @@ SHOWN_HOLDS = 5
 
 def report(stats: TopicStats) -> None:
     """Print a topic's statistics."""
+    from magnetar.admin.backlog_rows import backlog_rows
+
+    rows = backlog_rows(stats)
     record(
         {
             "topic": stats.topic,
@@ -33,6 +37,7 @@ def report(stats: TopicStats) -> None:
             "out": _traffic(stats.outgoing),
             "kept messages": "unknown" if stats.messages < 0 else stats.messages,
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
+            "backlog": sum(one.backlog_messages for one in rows),
             "compaction": _compaction(stats),
             "MQTT": _mqtt(stats),
             "also needed by": _needed_by(stats),
@@ -41,7 +46,7 @@ def report(stats: TopicStats) -> None:
             "expired": stats.expired_messages or "",
             "dead letters": stats.dead_lettered_messages or "",
             "dropped": stats.dropped_messages or "",
-            "backlog": _quota(stats),
+            "backlog quota": _quota(stats),
         }
     )
     for reason in stats.blocked:
@@ -62,15 +67,12 @@ def report(stats: TopicStats) -> None:
             ),
             "",
         )
-    if stats.subscriptions:
+    if rows:
         _title("subscriptions")
-        table((_subscription(one) for one in stats.subscriptions), "")
+        table(map(_backlog_row, rows), "")
         for one in stats.subscriptions:
             for reason in one.blocked:
                 line(f"{one.name} is blocked: {reason.text}")
-    if stats.groups:
-        _title("consumer groups")
-        table(({"name": one.name, "backlog": one.backlog_messages} for one in stats.groups), "")
     _report_replication(stats)
     if stats.partitions:
         _title("partitions")
@@ -80,6 +82,7 @@ def report(stats: TopicStats) -> None:
                     "partition": number,
                     "owner": one.owner or "-",
                     "messages": one.messages,
+                    "backlog": sum(row.backlog_messages for row in backlog_rows(one)),
                     "storage": size(one.storage_bytes),
                     "in": rate(one.incoming.messages_per_second, one.incoming.bytes_per_second),
                     "out": rate(one.outgoing.messages_per_second, one.outgoing.bytes_per_second),
@@ -185,8 +188,8 @@ def report_subscription(stats: SubscriptionStats) -> None:
 
 
 def _needed_by(stats: TopicStats) -> str:
-    """Describe the largest backlogs that are not those of subscriptions, which have a table."""
-    others = [one for one in stats.holds if one.kind != "subscription" and one.name]
+    """Describe the largest backlogs that have no row of their own in the table."""
+    others = [one for one in stats.holds if one.kind not in ("subscription", "group") and one.name]
     return "; ".join(
         f"{one.kind.replace('_', ' ').replace('mqtt', 'MQTT')} {one.name!r}:"
         f" {counted(one.backlog_messages, 'message')}"
@@ -256,6 +259,14 @@ def report_space(report: SpaceReport) -> None:
 
 def _holder(held: Holder) -> str:
     return f"{held.text}, until {when(held.until_ms)}" if held.until_ms else held.text
+
+
+def _backlog_row(row: BacklogRow) -> dict[str, object]:
+    known = {"name": row.name, "type": row.type, "consumers": row.consumers}
+    if row.subscription is not None:
+        return _subscription(row.subscription) | known
+    unknown = dict.fromkeys(("unacknowledged", "out", "blocked"), "")
+    return {**known, "backlog": row.backlog_messages, **unknown}
 
 
 def _subscription(one: SubscriptionStats) -> dict[str, object]:

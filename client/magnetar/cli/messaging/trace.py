@@ -14,6 +14,8 @@ from magnetar.cli.printing import counted, dump, line, record, size, table, when
 if TYPE_CHECKING:
     from magnetar.admin.inspection_values import MessageTrace, PeerTrace, SubscriptionTrace
 
+_KINDS = {"group": "Kafka group", "mqtt_session": "MQTT"}
+
 
 @with_json_switch
 def trace(
@@ -31,7 +33,7 @@ def trace(
     """Show what has happened to a message.
 
     It shows who published the message and when, which bookies hold it, whether it has reached each
-    peer cluster, and its state in each subscription.
+    peer cluster, and its state in each subscription, Kafka group, MQTT session and queue.
 
     \b
     magnetar trace orders 17:0:-1:0
@@ -55,6 +57,7 @@ def _show(found: MessageTrace) -> None:
             "stored": when(message.append_timestamp) if found.state == "stored" else "",
             "due": when(message.deliver_at_ms),
             "key": message.decoded_key or message.partition_key or message.ordering_key or "",
+            "exchange": found.exchange and f"{found.exchange}, routing key {found.routing_key!r}",
             "size": size(message.data_bytes),
         }
     values["bookies"] = [one.bookie_id + " (down)" * (one.state == "down") for one in found.bookies]
@@ -64,15 +67,20 @@ def _show(found: MessageTrace) -> None:
         line("")
         rows = [
             {
-                "subscription": f"{one.name} ({one.member})" if one.member else one.name,
+                "subscription": _name(one),
                 "state": one.state.replace("_", "-"),
                 "details": _details(one),
             }
-            for one in found.subscriptions
+            for one in (*found.subscriptions, *found.others)
         ]
-        table(rows, "the topic has no subscription")
+        table(rows, "no subscription, group or session gets it")
     for warning in found.warnings:
         typer.echo(f"warning: {warning}", err=True)
+
+
+def _name(one: SubscriptionTrace) -> str:
+    note = one.member or _KINDS.get(one.kind, one.kind)
+    return f"{one.name} ({note})" if note else one.name
 
 
 def _of_peer(peer: PeerTrace) -> str:
@@ -82,9 +90,10 @@ def _of_peer(peer: PeerTrace) -> str:
 def _details(one: SubscriptionTrace) -> str:
     parts = (
         one.consumer and f"by consumer {one.consumer}",
+        f"its copy is {one.message_id} in {one.topic}" if one.message_id else "",
         f"in {one.dead_letter_topic} as {one.dead_letter_id}" if one.dead_letter_id else "",
         f"failed {counted(one.failures, 'time')}" if one.failures else "",
-        one.reason and f"reason: {one.reason}",
+        one.reason and ("reason: " if one.failures else "") + one.reason,
         f"next delivery from {when(one.redeliver_at_ms)}" if one.redeliver_at_ms else "",
     )
     return "; ".join(filter(None, parts))

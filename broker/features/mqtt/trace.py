@@ -1,0 +1,42 @@
+"""Finds the state of one message in the MQTT sessions that subscribe to it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from broker.features.mqtt.dispatch.matching import Found, matches
+from broker.features.mqtt.state.records import Queued
+from broker.features.mqtt.state.session import MqttSession
+from broker.features.mqtt.state.skipped import is_skipped
+from broker.features.mqtt.state.store import MqttStore
+from magnetar.admin.inspection_values import SubscriptionTrace
+
+
+def sessions_of(store: MqttStore, found: Found) -> dict[MqttSession, Queued]:
+    """Return the sessions and shared subscriptions that get a message, each with its copy."""
+    return matches(store.subscribers.filters_for(found.heading.topic), found)
+
+
+def state_in(store: MqttStore, session: MqttSession, copy: Queued) -> SubscriptionTrace:
+    """Return the state of a copy. A finished one has left no trace, so it may also have expired."""
+    name, ordinal = session.share or session.opened.client_id, copy.ordinal
+    members = store.members.get(session.share, ()) if session.share else ()
+    for holder in (session, *members):
+        group = 0 if holder is session else session.id
+        for state, queued in _pending(holder):
+            if (queued.ordinal, queued.group, queued.is_retained_copy) == (ordinal, group, False):
+                consumer = holder.opened.client_id if state == "held" else ""
+                return SubscriptionTrace(name, state, consumer=consumer)
+    is_missed = session.lagging_from is not None and session.lagging_from <= ordinal
+    if is_missed and not copy.qos and is_skipped(session.skipped, ordinal):
+        return SubscriptionTrace(name, "filtered", reason="QoS 0 is not kept for an offline client")
+    if is_missed or ordinal in session.deferred or ordinal >= store.routed_ordinal:
+        return SubscriptionTrace(name, "waiting")
+    if not copy.qos:
+        return SubscriptionTrace(name, "unknown", reason="QoS 0 is sent only to a connected client")
+    return SubscriptionTrace(name, "acknowledged")
+
+
+def _pending(session: MqttSession) -> Iterator[tuple[str, Queued]]:
+    yield from (("held", one) for one in session.in_flight.values() if one)
+    yield from (("waiting", one) for one in session.queue)
