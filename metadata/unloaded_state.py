@@ -40,6 +40,8 @@ class UnloadedState:
     oldest_compacted_ms: int = 0
     totals: tuple[tuple[str, int], ...] = ()
     """The whole backlog of each kind of consumer other than subscriptions. `holds` may be cut."""
+    hold_kinds: tuple[str, ...] | None = None
+    """The kinds of all its holds, even of those without a backlog. None from release 0.3.0."""
 
     @property
     def feature_backlogs(self) -> dict[str, int]:
@@ -69,6 +71,8 @@ def encode_unloaded(state: UnloadedState) -> Json:
     if state.oldest_uncompacted_ms or state.oldest_compacted_ms:
         fields["oldest_uncompacted_ms"] = state.oldest_uncompacted_ms
         fields["oldest_compacted_ms"] = state.oldest_compacted_ms
+    if state.hold_kinds is not None:
+        fields["hold_kinds"] = [*state.hold_kinds]
     return fields
 
 
@@ -107,4 +111,5 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         reader.number("oldest_uncompacted_ms", 0),
         reader.number("oldest_compacted_ms", 0),
         tuple(map(total, reader.items("totals"))),
+        hold_kinds=tuple(map(str, reader.items("hold_kinds"))) if "hold_kinds" in fields else None,
     )

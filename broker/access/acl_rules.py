@@ -69,6 +69,8 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
         "topics.resize topics.compact topics.terminate topics.unload schemas.configure"
         " schemas.upload schemas.delete",
     ),
+    "devices.get": AclRule(DESCRIBE, only_denies=True),
+    "devices.close": AclRule(ALTER, only_denies=True),
     "namespaces.delete": AclRule(DELETE, only_denies=True),
     "policies.get": AclRule(DESCRIBE_CONFIGS),
     "policies.set": AclRule(ALTER_CONFIGS, only_denies=True),

@@ -102,6 +102,11 @@ RULES: Final[Mapping[str, Need]] = {
     "acls.set": Need.TENANT,
     "connections.list": Need.TENANT,
     "connections.close": Need.TENANT,
+    "devices.list": Need.ROLE,  # it has only the topics that allow devices.get
+    "devices.get": Need.TENANT,
+    "devices.close": Need.TENANT,
+    "retained.read": Need.ROLE,  # both then need what an MQTT client would need
+    "retained.delete": Need.ROLE,
     "users.list": Need.TENANT,
     "users.set": Need.TENANT,
     "users.reencrypt": Need.CLUSTER,

@@ -32,6 +32,8 @@ MODULES = (
     "magnetar.admin.acls",
     "magnetar.admin.connections",
     "magnetar.admin.connection_values",
+    "magnetar.admin.devices",
+    "magnetar.admin.device_values",
     "magnetar.admin.schedule",
     "magnetar.admin.schedule_values",
     "magnetar.admin.subscriptions",

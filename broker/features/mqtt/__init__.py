@@ -15,6 +15,7 @@ reasons.
 - `messages`: the form of an MQTT message in a batch.
 - `system_topics`, `stats`: the figures in `$SYS`, and in the topic's statistics.
 - `trace`: the state of one message in the sessions.
+- `devices`: describes the sessions for operators.
 - `links`: carries the events of each broker's clients to the owner.
 - `publishing`: stores what they publish.
 - `dispatch`: finds and sends the messages of each session.

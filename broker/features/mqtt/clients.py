@@ -20,17 +20,25 @@ from broker.features.mqtt.events_pb2 import Connect, Event
 from broker.features.mqtt.publishing.intake import Intake
 from broker.features.mqtt.publishing.publishes import Publishes
 from broker.features.mqtt.reasons import Reason, reason_of
+from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import Attached, Opened
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.subscribing import Subscribing
-from magnetar.abridge import quoted
+from magnetar.abridge import MAX_VALUE_CHARACTERS, abridged, quoted
+from magnetar.admin.device_values import Disconnect, Takeover
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
 from metadata.levels import MQTT_FLEETS
 
 TAKEOVER_TIMEOUT_S: Final = 3.0
+_TAKEN_OVER: Final = "another connection has the same client id"
+_ADMINISTERED: Final = {
+    Event.CLOSE: "an administrator has closed the connection",
+    Event.END_SESSION: "an administrator has ended the session",
+}
+_NEEDS_NO_SESSION: Final = (Event.CONNECT, Event.RESUME, *_ADMINISTERED)
 
 _log = logging.getLogger(__name__)
 
@@ -90,7 +98,7 @@ class Clients:
     def handle(self, connection: RemoteConnection, event: Event) -> None:
         """Handle a client's event, or queue it until the client's earlier messages are routed."""
         kind, session = event.kind, connection.session
-        if session is None and kind != Event.CONNECT and kind != Event.RESUME:
+        if session is None and kind not in _NEEDS_NO_SESSION:
             if kind == Event.DISCONNECT:
                 connection.has_ended = True
                 if busy := self._busy.get(connection.client_id):
@@ -102,18 +110,24 @@ class Clients:
             self._publishes.release(connection, session, event)
         elif session is not None and kind == Event.CREDIT:
             connection.unread_bytes -= event.credit_bytes
+            if event.reason == Reason.PACKET_TOO_LARGE:
+                self._delivery.dropped(session, Drop.TOO_LARGE)
             self._delivery.wake(session)
         elif (busy := self._busy.get(connection.client_id)) and (
             busy.waiting or kind != Event.PUBLISH
         ):
             busy.waiting.append((connection, event))
         elif session is None:
-            if not connection.has_ended:
+            if kind in _ADMINISTERED:
+                self._administer(connection, event)
+            elif not connection.has_ended:
                 (self._connect if kind == Event.CONNECT else self._resume)(connection, event)
         elif kind == Event.PUBLISH:
             self._publishes.publish(connection, session, event)
         elif kind == Event.DISCONNECT:
             self._disconnect(session, event)
+            if event.problem or not event.may_return:
+                self._note_disconnect(connection, event.problem or _reason_in(event))
             self._confirm(connection, event)
             self._admit_successors(session)
         else:
@@ -134,6 +148,10 @@ class Clients:
             return
         if (session := store.by_client.get(wanted.client_id)) is not None:
             if (old := self._delivery.online.get(session)) is not None:
+                if session not in self._successors:
+                    takeover = Takeover(self._clock.wall_ms(), old.address, connection.address)
+                    session.open_history().add_takeover(takeover)
+                    self._note_disconnect(old, _TAKEN_OVER)
                 if session.opened.will:
                     self._await_end(old, session, connection, event)
                     return
@@ -203,8 +221,37 @@ class Clients:
         return session
 
     def _send_taken_over(self, connection: RemoteConnection) -> None:
-        problem, reason = "another connection has the same client id", Reason.SESSION_TAKEN_OVER
-        self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=problem)
+        reason = Reason.SESSION_TAKEN_OVER
+        self._journal.send(connection, kind=Event.DISCONNECT, reason=reason, problem=_TAKEN_OVER)
+
+    def _administer(self, caller: RemoteConnection, request: Event) -> None:
+        """Close a client's connection, and perhaps end its session. The will is not discarded."""
+        if (session := self._store.by_client.get(caller.client_id)) is None:
+            self._confirm(caller, request)
+            return
+        if session in self._successors:
+            self._successors[session].append((caller, request))
+            return
+        opened, problem = session.opened, _ADMINISTERED[request.kind]
+        if (old := self._delivery.online.get(session)) is not None:
+            # A broker of release 0.3.0 does not know the first reason.
+            reason = Reason.ADMINISTRATIVE_ACTION if old.address else Reason.UNSPECIFIED_ERROR
+            self._journal.send(old, kind=Event.DISCONNECT, reason=reason, problem=problem)
+        if old is not None or request.kind == Event.END_SESSION:
+            self._note_disconnect(old or caller, problem)
+        if request.kind == Event.END_SESSION:
+            opened = opened._replace(expiry_s=0)
+        self._set_offline(session, opened, opened.offline_ms)
+        self._check_deadlines(session)
+        if (storing_will := self._busy.get(caller.client_id)) is None:
+            self._confirm(caller, request)
+        else:
+            storing_will.waiting.append((caller, Event(kind=Event.DISCONNECT, request=1)))
+
+    def _note_disconnect(self, connection: RemoteConnection, reason: str) -> None:
+        self._store.history_of(connection.client_id).disconnect = Disconnect(
+            self._clock.wall_ms(), connection.address, abridged(reason, MAX_VALUE_CHARACTERS)
+        )
 
     def _await_end(
         self, old: RemoteConnection, session: MqttSession, new: RemoteConnection, event: Event
@@ -293,6 +340,9 @@ class Clients:
         )
 
     def _not_returned(self, session: MqttSession, since_ms: int) -> None:
+        history = session.open_history()
+        if history.disconnect is None or history.disconnect.time_ms < since_ms:
+            history.disconnect = Disconnect(since_ms, "", "its broker has stopped")
         self._set_offline(session, session.opened, since_ms)
         self._on_timer(session)
 
@@ -316,6 +366,8 @@ class Clients:
         else:
             self._counters.expired_sessions += session.is_persistent
             self._store.traffic.expired_sessions += session.is_persistent
+            if session.is_persistent and (messages := _own_backlog(session)):
+                session.open_history().drop(Drop.SESSION_EXPIRED, self._clock.wall_ms(), messages)
             self.subscribing.end(session)
 
     def _on_timer(self, session: MqttSession) -> None:
@@ -329,3 +381,17 @@ class Clients:
         if session.opened.will:
             self._journal.change(session.opened._replace(will=b""))
         self._check_deadlines(session)
+
+
+def _reason_in(disconnect: Event) -> str:
+    """Describe a DISCONNECT to which the client's broker has added no text."""
+    if disconnect.reason == Reason.SUCCESS:
+        return "the client has disconnected"
+    return f"the connection has ended with the reason code {disconnect.reason:#04x}"
+
+
+def _own_backlog(session: MqttSession) -> int:
+    """Count the messages that are lost with a session. Shared subscriptions take theirs back."""
+    pending = (*session.queue, *filter(None, session.in_flight.values()))
+    missed = 0 if session.lagging_from is None else session.missed or 0
+    return sum(one.qos > 0 and not one.group for one in pending) + missed

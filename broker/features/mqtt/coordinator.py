@@ -5,22 +5,28 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Final, NoReturn
 
 from broker.cluster.links.link_pb2 import Open
 from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.clients import Clients
 from broker.features.mqtt.context import MqttContext, MqttHost
+from broker.features.mqtt.devices import Devices
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.dispatch.routing import Routing
-from broker.features.mqtt.events_pb2 import Event, Events
+from broker.features.mqtt.events_pb2 import Connect, Event, Events, Message
 from broker.features.mqtt.links.broker_link import BrokerLink
 from broker.features.mqtt.publishing.intake import Intake
+from broker.features.mqtt.publishing.reserved_topics import is_reserved
 from broker.features.mqtt.reasons import Reason
+from broker.features.mqtt.retained.browser import RetainedBrowser
 from broker.features.mqtt.retained.storage import RetainedStorage
-from broker.features.mqtt.state.journal import Journal
-from broker.features.mqtt.state.records import HandedOff
+from broker.features.mqtt.state.journal import Journal, RemoteConnection
+from broker.features.mqtt.state.records import HandedOff, Retained
 from broker.features.mqtt.state.store import MqttStore
+from broker.features.mqtt.stats import stored_from
+from broker.topic.on_done import OnDone, done
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
 from metadata.levels import MQTT_FLEETS
@@ -28,6 +34,7 @@ from metadata.levels import MQTT_FLEETS
 RETRY_S: Final = 1.0
 HAND_OFF_TIMEOUT_S: Final = 2.0
 HAND_OFF_POLL_S: Final = 0.002
+LOADED_POLL_S: Final = 0.01
 
 _log = logging.getLogger(__name__)
 
@@ -47,6 +54,8 @@ class MqttCoordinator:
         self.intake = Intake(host, context, self._report)
         self.clients = Clients(store, context, journal, delivery, self.intake, self.commit)
         self.links: dict[BrokerLink, None] = {}
+        self._admin_calls: set[OnDone] = set()
+        """Each fails if the topic closes first."""
         self.problem = ""
         """Why the log cannot be read now."""
         self._has_messages, self._is_loaded = asyncio.Event(), asyncio.Event()
@@ -150,6 +159,12 @@ class MqttCoordinator:
         self.clients.close()
         self._delivery.close()
         self._journal.close()
+        for on_done in [*self._admin_calls]:
+            on_done(
+                ConnectionFailed(
+                    f"{self._host.name} was closed during the call, whose outcome is unknown"
+                )
+            )
 
     def close(self, error: MagnetarError) -> None:
         """Cancel the tasks and timers, and end all links with `error`."""
@@ -172,8 +187,7 @@ class MqttCoordinator:
             if other.stream > link.stream:
                 raise replaced
             other.session.end(replaced)
-        if self.is_closed:
-            raise NotOwner(f"{self._host.name} is moving to another broker; look it up again")
+        self._check_open()
         self.links[link] = None
         try:
             await self._is_loaded.wait()
@@ -181,6 +195,66 @@ class MqttCoordinator:
             del self.links[link]
             raise
         return link
+
+    @property
+    def devices(self) -> Devices:
+        host, store = self._host, self._store
+        count = partial(stored_from, store, host.log.gaps, host.owed.runs)
+        return Devices(host.name, store, count, self._delivery)
+
+    def browse_retained(self) -> RetainedBrowser:
+        """Return a browser for one request. Call `until_loaded` first."""
+        return RetainedBrowser(self._store.retained, self.retained, self._clock.wall_ms())
+
+    async def until_loaded(self) -> None:
+        """Wait until the messages of the previous owner are routed. Raises NotOwner."""
+        while not (self._is_loaded.is_set() or self.is_closed):
+            await self._clock.sleep(LOADED_POLL_S)
+        self._check_open()
+
+    async def close_client(self, client_id: str, *, ends_session: bool) -> None:
+        """Close a client's connection after its earlier publishes (T5), and wait for the write."""
+
+        def begin(on_done: OnDone) -> None:
+            connect = Connect(client_id=client_id)
+            caller = RemoteConnection(lambda _events: on_done(None), 0, 0, connect)
+            kind = Event.END_SESSION if ends_session else Event.CLOSE
+            self.clients.handle(caller, Event(kind=kind, request=1))
+            self.commit()
+
+        await self._admin_call(begin)
+
+    async def delete_retained(self, mqtt_topic: str) -> None:
+        """Publish an empty retained message, so that peers and a restored backup lose it too."""
+
+        def begin(on_done: OnDone) -> None:
+            if not is_reserved(mqtt_topic):
+                self.intake.add(Message(topic=mqtt_topic, retain=True), on_done)
+                return
+            self._journal.change(Retained(mqtt_topic, self._store.routed_ordinal))  # not in a log
+            self._journal.send(RemoteConnection(lambda _events: on_done(None), 0, 0, Connect()))
+            self.commit()
+
+        await self._admin_call(begin)
+
+    async def _admin_call(self, begin: Callable[[OnDone], None]) -> None:
+        """Raises NotOwner if nothing was done, and ConnectionFailed if the topic closes later."""
+        self._check_open()
+        started: list[OnDone] = []
+
+        def start(on_done: OnDone) -> None:
+            started.append(on_done)
+            self._admin_calls.add(on_done)
+            begin(on_done)
+
+        try:
+            await done(start)
+        finally:
+            self._admin_calls.difference_update(started)
+
+    def _check_open(self) -> None:
+        if self.is_closed:
+            raise NotOwner(f"{self._host.name} is moving to another broker; look it up again")
 
     def commit(self) -> None:
         """Send queued messages to the clients that have room, and write the pending changes."""

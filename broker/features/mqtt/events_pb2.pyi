@@ -124,6 +124,10 @@ class Event(_message.Message):
         """Like CONNECT, for a connection of an earlier stream. Also its acceptance."""
         HANDED_OFF: Event._Kind.ValueType  # 17
         """The stream ends, and no request without a response has taken effect."""
+        CLOSE: Event._Kind.ValueType  # 18
+        """An administrator closes the client's connection. It stays within the owner."""
+        END_SESSION: Event._Kind.ValueType  # 19
+        """Like CLOSE, and the session ends too."""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper):
         """The numbers up to 14 are MQTT's packet types."""
@@ -149,6 +153,10 @@ class Event(_message.Message):
     """Like CONNECT, for a connection of an earlier stream. Also its acceptance."""
     HANDED_OFF: Event.Kind.ValueType  # 17
     """The stream ends, and no request without a response has taken effect."""
+    CLOSE: Event.Kind.ValueType  # 18
+    """An administrator closes the client's connection. It stays within the owner."""
+    END_SESSION: Event.Kind.ValueType  # 19
+    """Like CLOSE, and the session ends too."""
 
     KIND_FIELD_NUMBER: _builtins.int
     CONNECTION_FIELD_NUMBER: _builtins.int
@@ -172,7 +180,7 @@ class Event(_message.Message):
     connection: _builtins.int
     packet_id: _builtins.int
     reason: _builtins.int
-    """One of MQTT 5's reason codes."""
+    """One of MQTT 5's reason codes. In CREDIT, it says that a message was too large for the client."""
     problem: _builtins.str
     credit_bytes: _builtins.int
     """What a request or a delivery uses, and a response or CREDIT returns."""
@@ -285,6 +293,7 @@ class Connect(_message.Message):
     IS_ADMINISTRATOR_FIELD_NUMBER: _builtins.int
     IS_CONFINED_FIELD_NUMBER: _builtins.int
     READABLE_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     client_id: _builtins.str
     clean_start: _builtins.bool
     receive_maximum: _builtins.int
@@ -296,6 +305,10 @@ class Connect(_message.Message):
     """If true, it may subscribe only within `readable`."""
     @_builtins.property
     def readable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def origin(self) -> Global___Origin:
+        """Missing from a broker of release 0.3.0."""
+
     def __init__(
         self,
         *,
@@ -307,11 +320,46 @@ class Connect(_message.Message):
         is_administrator: _builtins.bool = ...,
         is_confined: _builtins.bool = ...,
         readable: _abc.Iterable[_builtins.str] | None = ...,
+        origin: Global___Origin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["origin", b"origin"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clean_start", b"clean_start", "client_id", b"client_id", "is_administrator", b"is_administrator", "is_confined", b"is_confined", "readable", b"readable", "receive_maximum", b"receive_maximum", "role", b"role", "will_delay_s", b"will_delay_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clean_start", b"clean_start", "client_id", b"client_id", "is_administrator", b"is_administrator", "is_confined", b"is_confined", "origin", b"origin", "readable", b"readable", "receive_maximum", b"receive_maximum", "role", b"role", "will_delay_s", b"will_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Connect: _TypeAlias = Connect  # noqa: Y015
+
+@_typing.final
+class Origin(_message.Message):
+    """What operators are shown about a connection."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    CONNECTION_ID_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    PROTOCOL_LEVEL_FIELD_NUMBER: _builtins.int
+    KEEP_ALIVE_S_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    connection_id: _builtins.str
+    """In the register of its broker."""
+    since_ms: _builtins.int
+    protocol_level: _builtins.int
+    keep_alive_s: _builtins.int
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        connection_id: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        protocol_level: _builtins.int = ...,
+        keep_alive_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "connection_id", b"connection_id", "keep_alive_s", b"keep_alive_s", "protocol_level", b"protocol_level", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Origin: _TypeAlias = Origin  # noqa: Y015

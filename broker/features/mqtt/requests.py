@@ -62,6 +62,45 @@ class MqttRequests:
         """Return a connection's rights. Raises Unauthorized if it has none."""
         self._context.membership.check_serving()
         access, whole = self._access, Resource.of(topic, SUBSCRIPTION, is_fixed=True)
+        rights, used = await self._granted(principal, topic, client_id)
+        if not used:
+            error = NotPermitted(
+                f"role {principal.role!r} has no grant on {topic.full}, nor on an MQTT filter that"
+                f" fits its name and client id; {_REMEDY}"
+            )
+            access.refusals.add(principal, LOOKUP, whole, str(error), True)
+            raise error
+        if topic.persistent and access.on:  # a grant on a filter also allows creating the topic
+            creating = next((one for _, one in used if one.is_mqtt_filter), whole)
+            is_missing = partial(self._context.catalog.would_create, topic)
+            await access.check_auto_creation(principal, creating, is_missing)
+        for operation, resource in used:
+            self._context.reauthorizer.add(principal, operation, resource, connection)
+        for operation, resource in await self._apply_denials(principal, topic, rights):
+            self._context.reauthorizer.add(
+                principal, operation, resource, connection, only_denials=True
+            )
+        return rights
+
+    async def permit(
+        self, principal: Principal, operation: str, topic: TopicName, mqtt_filter: str
+    ) -> Rights:
+        """Raise NotPermitted unless a client of this principal may publish or subscribe there.
+
+        There is no client id, so a grant with `{client}` does not apply.
+        """
+        rights, _ = await self._granted(principal, topic, "")
+        if rights.allow(operation, mqtt_filter):
+            await self._apply_denials(principal, topic, rights)
+        if not rights.allow(operation, mqtt_filter):
+            raise self.refusal(principal, operation, topic, mqtt_filter)
+        return rights
+
+    async def _granted(
+        self, principal: Principal, topic: TopicName, client_id: str
+    ) -> tuple[Rights, list[tuple[str, Resource]]]:
+        """Return a client's rights, and the operations and resources that they rest on."""
+        access, whole = self._access, Resource.of(topic, SUBSCRIPTION, is_fixed=True)
         rights = Rights(is_administrator=await access.allows(principal, "topics.terminate", whole))
         used: list[tuple[str, Resource]] = []
         for operation in (PRODUCE, CONSUME):
@@ -76,31 +115,20 @@ class MqttRequests:
                 if found and await access.allows(principal, operation, resource):
                     filters.append(found)
                     used.append((operation, resource))
-        if not used:
-            error = NotPermitted(
-                f"role {principal.role!r} has no grant on {topic.full}, nor on an MQTT filter that"
-                f" fits its name and client id; {_REMEDY}"
-            )
-            access.refusals.add(principal, LOOKUP, whole, str(error), True)
-            raise error
-        if topic.persistent and access.on:  # a grant on a filter also allows creating the topic
-            creating = next((one for _, one in used if one.is_mqtt_filter), whole)
-            is_missing = partial(self._context.catalog.would_create, topic)
-            await access.check_auto_creation(principal, creating, is_missing)
-        for operation, resource in used:
-            self._context.reauthorizer.add(principal, operation, resource, connection)
-        may_be_joined = access.on and topic.local == DEFAULT_TOPIC
-        if may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic:
-            await self._apply_denials(principal, topic, rights, connection)
-        return rights
+        return rights, used
 
     async def _apply_denials(
-        self, principal: Principal, topic: TopicName, rights: Rights, connection: RevocableSession
-    ) -> None:
+        self, principal: Principal, topic: TopicName, rights: Rights
+    ) -> list[tuple[str, Resource]]:
         """Take away the rights with which a client of a joined topic could evade an ACL.
 
-        Its messages are routed later and without it, so they can reach any queue.
+        Its messages are routed later and without it, so they can reach any queue. Return the
+        operations and resources that no ACL denies now.
         """
+        may_be_joined = self._access.on and topic.local == DEFAULT_TOPIC
+        if not (may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic):
+            return []
+        not_denied = []
         exchange = replace(topic, local=EXCHANGE_PREFIX + JOINED_EXCHANGE)
         for right, operation, resource in [
             (PRODUCE, PRODUCE, Resource(topic.tenant, topic.namespace)),
@@ -113,9 +141,8 @@ class MqttRequests:
             except NotPermitted:
                 rights.filters[right] = []
             else:
-                self._context.reauthorizer.add(
-                    principal, operation, resource, connection, only_denials=True
-                )
+                not_denied.append((operation, resource))
+        return not_denied
 
     def refusal(
         self, principal: Principal, operation: str, topic: TopicName, name: str

@@ -31,11 +31,16 @@ def sessions_owed(
     """
     stored_from = cache(stored_from)
     for session in store.sessions.values():
-        messages = len(session.queue) + len(session.in_flight) + len(session.deferred)
-        if session.lagging_from is not None:
-            missed = session.missed
-            messages += stored_from(session.lagging_from) if missed is None else missed
-        yield session, messages
+        yield session, owed_to(session, stored_from)
+
+
+def owed_to(session: MqttSession, stored_from: Callable[[int], int]) -> int:
+    """Like `sessions_owed`, for one session."""
+    messages = len(session.queue) + len(session.in_flight) + len(session.deferred)
+    if session.lagging_from is not None:
+        missed = session.missed
+        messages += stored_from(session.lagging_from) if missed is None else missed
+    return messages
 
 
 def stored_from(store: MqttStore, gaps: Gaps, copies: OwedLog, ordinal: int) -> int:

@@ -9,7 +9,7 @@ from typing import Final, cast
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.connection import TenantUse
 from broker.api.refusal import Refusal
-from broker.features.mqtt.events_pb2 import Event
+from broker.features.mqtt.events_pb2 import Event, Origin
 from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason, reason_of
 from broker.protocols.credentials import ConnectionCredentials
@@ -50,6 +50,11 @@ _MAY_RETURN: Final = (Reason.SERVER_SHUTTING_DOWN, Reason.USE_ANOTHER_SERVER)
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
+
+
+def _lost() -> Event:
+    problem = "the connection was lost without DISCONNECT"
+    return Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR, problem=problem)
 
 
 class MqttConnection(asyncio.Protocol):
@@ -93,7 +98,7 @@ class MqttConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report an abnormal disconnect to the session's owner, unless it was told already."""
-        self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
+        self._leave(_lost())
         self._timer.cancel()
         self._connections.discard(self)
 
@@ -117,7 +122,9 @@ class MqttConnection(asyncio.Protocol):
             self._send(Event(kind=Event.DISCONNECT, reason=reason, problem=str(error)))
         elif self._logging_in is not None or reason is Reason.UNSUPPORTED_VERSION or self._is_v5:
             self._send(Event(kind=Event.CONNACK, reason=reason, problem=str(error)))
-        self._leave(Event(kind=Event.DISCONNECT, reason=reason, may_return=reason in _MAY_RETURN))
+        ended = Event(kind=Event.DISCONNECT, reason=reason, problem=str(error))
+        ended.may_return = reason in _MAY_RETURN
+        self._leave(ended)
 
     def _leave(self, disconnect: Event) -> None:
         if self.closed:
@@ -185,7 +192,7 @@ class MqttConnection(asyncio.Protocol):
         del received[:at]
         is_waiting = self._logging_in or self._has_postponed
         if self._websocket is not None and self._websocket.is_closed and not is_waiting:
-            self._leave(Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR))
+            self._leave(_lost())
         self.resume()
 
     def resume(self) -> None:
@@ -297,7 +304,17 @@ class MqttConnection(asyncio.Protocol):
         self._connack[Property.SESSION_EXPIRY] = login.event.expiry_s
         if not has_id:
             self._connack[Property.ASSIGNED_CLIENT_ID] = connect.client_id
+        connect.origin.CopyFrom(self._origin(login.keep_alive_s))
         link.submit(self._number, login.event)
+
+    def _origin(self, keep_alive_s: int) -> Origin:
+        return Origin(
+            address=str(self._address),
+            connection_id=self._entry.id,
+            since_ms=self._entry.since_ms,
+            protocol_level=self._codec.version,
+            keep_alive_s=keep_alive_s,
+        )
 
     def _admit(self, client_id: str) -> None:
         entry, (principal, topic, _) = self._entry, self._login
@@ -363,6 +380,7 @@ class MqttConnection(asyncio.Protocol):
             return
         if _closings.should_log(self._address.host):
             _log.warning("MQTT client %s skips a message above its maximum size", self._address)
+        self._link.submit(self._number, Event(kind=Event.CREDIT, reason=Reason.PACKET_TOO_LARGE))
         if event.packet_id:
             self._link.submit(self._number, Event(kind=Event.PUBACK, packet_id=event.packet_id))
         self._return_credit()

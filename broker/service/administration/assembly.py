@@ -25,6 +25,7 @@ from broker.service.administration.connections import ConnectionAdministration
 from broker.service.administration.definitions.exporter import DefinitionsExporter
 from broker.service.administration.definitions.importer import DefinitionsImporter
 from broker.service.administration.definitions.plan import Services
+from broker.service.administration.devices import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -156,6 +157,7 @@ def administration_of(
         labels,
         AccessAdministration(broker, store, peer),
         ConnectionAdministration(broker, peer),
+        DeviceAdministration(broker, routing),
         PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
         ClusterMembers(store),
         ClusterAdministration(store),

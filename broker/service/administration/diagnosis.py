@@ -87,6 +87,7 @@ class Diagnosis:
             )
             found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
         found = worst_first(found)
+        found = _without_explained(found, [x for report in reports for x in report.findings])
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:
             what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"
@@ -175,6 +176,18 @@ def gaps_in(usage: ClusterUsage) -> list[Finding]:
     if usage.silent_brokers or not unknown:
         return []
     return [topic_rules.without_figures(unknown[0], len(unknown))]
+
+
+def _without_explained(found: list[Finding], causes: list[Finding]) -> list[Finding]:
+    """Leave out that a device is slow if its topic's owner has named the cause."""
+    explained = {(x.topic, x.subject) for x in causes if x.code != Code.MESSAGES_DROPPED}
+    return [
+        one
+        for one in found
+        if not (one.subject and one.code == Code.CONSUMERS_SLOW)
+        or (one.topic, one.subject) not in explained
+        or one in causes
+    ]
 
 
 def _whole_topics(parts: Iterable[TopicStats]) -> list[TopicStats]:

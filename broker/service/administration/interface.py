@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, RetainedPage
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.message_id import MessageId
@@ -102,6 +104,29 @@ class MessageOperations(Protocol):
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
         """Return the id of the newest message of each non-empty partition."""
+
+
+class DeviceOperations(Protocol):
+    """Operations on MQTT sessions and retained messages; see `magnetar.admin.devices.Devices`."""
+
+    async def list(
+        self, page: PageRequest, *, tenant: str, namespace: str, topic: str, state: str
+    ) -> DeviceList:
+        """List the sessions. One broker returns its own, from the first to the end of the page."""
+
+    async def get(self, client_id: str, page: PageRequest, *, topic: str) -> Device: ...
+
+    async def disconnect(self, client_id: str, *, topic: str) -> None: ...
+
+    async def end_session(self, client_id: str, *, topic: str) -> int: ...
+
+    async def list_retained(
+        self, prefix: str, *, mqtt_filter: str, topic: str, limit: int, after: str
+    ) -> RetainedPage: ...
+
+    async def get_retained(self, mqtt_topic: str, *, topic: str) -> RetainedMessage: ...
+
+    async def delete_retained(self, mqtt_topic: str, *, topic: str) -> None: ...
 
 
 class ScheduleOperations(Protocol):

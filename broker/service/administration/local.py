@@ -10,6 +10,7 @@ from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.half_messages import LocalHalfMessages
 from broker.service.administration.listing import page_of, topic_filter
+from broker.service.administration.local_devices import LocalDevices
 from broker.service.administration.local_inspection import LocalInspection
 from broker.service.administration.local_operations import LocalOperations
 from broker.service.administration.local_schedule import LocalSchedule
@@ -48,6 +49,7 @@ class LocalAdministration:
         self.subscriptions = LocalSubscriptions(broker, clock)
         self.messages = LocalMessages(broker)
         self.schedule = LocalSchedule(broker)
+        self.devices = LocalDevices(broker)
         self.half_messages = LocalHalfMessages(broker)
         self.operations = LocalOperations(broker, store, clock)
         self.inspection = LocalInspection(broker, store, clock)

@@ -17,6 +17,7 @@ from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
+from broker.service.administration.local_devices import LocalDevices
 from broker.service.administration.local_trace import LocalTrace
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
@@ -136,6 +137,7 @@ class LocalInspection:
         Each source returns only what the principal may see, and at most `MAX_SUSPECTS` findings.
         """
         found: list[Finding] = []
+        found += await LocalDevices(self._broker).findings(topic, MAX_SUSPECTS)
         return found
 
     async def _stats(self, topic: Suspect) -> TopicStats:

@@ -24,6 +24,7 @@ from broker.service.administration.cluster_view import ClusterView
 from broker.service.administration.connections import ConnectionAdministration
 from broker.service.administration.definitions.exporter import DefinitionsExporter
 from broker.service.administration.definitions.importer import DefinitionsImporter
+from broker.service.administration.devices import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
@@ -74,6 +75,7 @@ class AdministrationApi:
     labels: LabelAdministration
     access: AccessAdministration
     connections: ConnectionAdministration
+    devices: DeviceAdministration
     policies: PolicyView
     members: ClusterMembers
     clusters: ClusterAdministration

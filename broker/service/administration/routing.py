@@ -10,6 +10,7 @@ from broker.access.control import AccessControl
 from broker.api.requests import SYSTEM, NotServing
 from broker.service.administration.inspection import Inspection
 from broker.service.administration.interface import (
+    DeviceOperations,
     MessageOperations,
     ScheduleOperations,
     SubscriptionOperations,
@@ -99,6 +100,9 @@ class Owner(OwnerAdministration, Protocol):
 
     @property
     def operations(self) -> PartitionOperations: ...
+
+    @property
+    def devices(self) -> DeviceOperations: ...
 
     @property
     def inspection(self) -> Inspection: ...

@@ -8,5 +8,6 @@ statistics.
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed
 - `subscription_rules`: why consumers get no messages
+- `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `hold_rules`: clients and features that hold messages too long
 """

@@ -44,6 +44,7 @@ class Code(StrEnum):
     DELIVERY_PAUSED = auto()
     TRANSACTION_OPEN = auto()
     REPLICATION_LAGS = auto()
+    CLIENT_ID_SHARED = auto()
     NO_CONSUMERS = auto()
     NOT_ACKNOWLEDGING = auto()
     RATE_LIMITED = auto()

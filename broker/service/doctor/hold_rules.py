@@ -6,6 +6,7 @@ Subscriptions and peers have rules of their own, which know more about them.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from broker.features.groups.feature import GROUP
@@ -26,8 +27,9 @@ from broker.topic.retention.holds import (
     SUBSCRIPTION,
     TRANSACTION,
 )
-from magnetar.admin.inspection_values import Finding
+from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.topic_values import HoldStats, TopicStats
+from magnetar.mqtt_filters import SHARE_PREFIX
 
 MQTT_BACKLOG_MESSAGES: Final = 100_000
 """Devices are often offline for long, so only the size of a session's backlog counts."""
@@ -52,15 +54,7 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         messages = counted(hold.backlog_messages, "message")
         age = duration((now_ms - hold.oldest_backlog_ms) / 1000)
         if hold.kind == MQTT_SESSION.code:
-            yield Finding(
-                WARNING,
-                Code.CONSUMERS_SLOW,
-                f"MQTT session {hold.name!r} of {name} is {messages} behind",
-                "the topic keeps them until the session has read them or expires",
-                "connect its client or a member of its group; connecting with a clean start ends a"
-                " session",
-                show,
-            )
+            yield _of_mqtt_session(stats.topic, hold)
         elif hold.kind == GROUP.code:
             yield Finding(
                 WARNING,
@@ -92,6 +86,27 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
                 "let it continue; or, if nobody needs these messages, remove it",
                 show,
             )
+
+
+def _of_mqtt_session(topic: str, hold: HoldStats) -> Finding:
+    """If the topic is loaded, a finding of `device_rules` replaces this one."""
+    name, messages = short_name(topic), counted(hold.backlog_messages, "message")
+    found = Finding(
+        WARNING,
+        Code.CONSUMERS_SLOW,
+        f"MQTT session {hold.name!r} of {name} is {messages} behind",
+        "the topic keeps them until the session has read them or expires",
+        "connect more members of this shared subscription; it ends with the last one's session",
+        magnetar("admin devices list", topic=name),
+    )
+    if hold.name.startswith(SHARE_PREFIX):
+        return found
+    return replace(
+        found,
+        remedy="connect its client; or, if nobody needs these messages, end its session",
+        command=magnetar("admin devices end-session", hold.name, topic=name),
+        subject=Subject("device", "/".join(topic.split("/")[2:4]), hold.name),
+    )
 
 
 def described(hold: HoldStats) -> str:

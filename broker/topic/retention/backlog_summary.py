@@ -113,6 +113,7 @@ class BacklogSummary:
             tuple(others),
             *self._compactor.ages.last_read(),
             totals=tuple((x.kind, x.messages) for x in self._holds.backlogs()[1:] if x.messages),
+            hold_kinds=tuple(sorted({one.kind.code for one in self._holds})),
         )
 
     def _behind(self) -> list[_Behind]:

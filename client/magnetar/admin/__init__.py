@@ -14,6 +14,7 @@ Modules:
 - `access`: revokes tokens, and lists the requests that brokers refused.
 - `users`: the users that are stored in the cluster.
 - `connections`, `connection_values`: the connections of clients.
+- `devices`, `device_values`: MQTT sessions and retained messages.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
 - `messages`: looks up, searches and traces messages.

@@ -8,6 +8,7 @@ from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.clusters import Clusters
 from magnetar.admin.codec import read
 from magnetar.admin.connections import Connections
+from magnetar.admin.devices import Devices
 from magnetar.admin.exchanges import Exchanges
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.ledgers import Ledgers
@@ -45,6 +46,7 @@ class Admin:
         access: Revoked tokens and refused clients.
         users: Stored users.
         connections: The connections of clients, in all protocols.
+        devices: MQTT sessions and retained messages.
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
         subscriptions: Subscriptions and their backlogs.
@@ -68,6 +70,7 @@ class Admin:
         self.access = Access(transport)
         self.users = Users(transport)
         self.connections = Connections(transport)
+        self.devices = Devices(transport)
         self.policies = Policies(transport)
         self.topics = Topics(transport)
         self.subscriptions = Subscriptions(transport)

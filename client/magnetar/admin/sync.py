@@ -13,6 +13,7 @@ from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
 from magnetar.admin.clusters import Clusters as AsyncClusters
 from magnetar.admin.connections import Connections as AsyncConnections
+from magnetar.admin.devices import Devices as AsyncDevices
 from magnetar.admin.exchanges import Exchanges as AsyncExchanges
 from magnetar.admin.ledgers import Ledgers as AsyncLedgers
 from magnetar.admin.messages import Messages as AsyncMessages
@@ -119,6 +120,18 @@ class Connections(_Blocking[AsyncConnections]):
     list = _blocking(AsyncConnections.list)
     close = _blocking(AsyncConnections.close)
     close_user = _blocking(AsyncConnections.close_user)
+
+
+class Devices(_Blocking[AsyncDevices]):
+    """The blocking version of `magnetar.admin.devices.Devices`."""
+
+    list = _blocking(AsyncDevices.list)
+    get = _blocking(AsyncDevices.get)
+    disconnect = _blocking(AsyncDevices.disconnect)
+    end_session = _blocking(AsyncDevices.end_session)
+    list_retained = _blocking(AsyncDevices.list_retained)
+    get_retained = _blocking(AsyncDevices.get_retained)
+    delete_retained = _blocking(AsyncDevices.delete_retained)
 
 
 class Acls(_Blocking[AsyncAcls]):
@@ -290,6 +303,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.permissions = Permissions(admin.permissions, run)
         self.acls = Acls(admin.acls, run)
         self.connections = Connections(admin.connections, run)
+        self.devices = Devices(admin.devices, run)
         self.access = Access(admin.access, run)
         self.users = Users(admin.users, run)
         self.policies = Policies(admin.policies, run)

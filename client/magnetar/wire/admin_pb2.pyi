@@ -1653,6 +1653,638 @@ class RefusalsReply(_message.Message):
 Global___RefusalsReply: _TypeAlias = RefusalsReply  # noqa: Y015
 
 @_typing.final
+class ListDevicesRequest(_message.Message):
+    """MQTT's sessions. The fields of the results are described in magnetar.admin.device_values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    namespace: _builtins.str
+    topic: _builtins.str
+    state: _builtins.str
+    forwarded: _builtins.bool
+    """Set by brokers, to get the receiver's rows up to the end of the page."""
+    @_builtins.property
+    def page(self) -> Global___PageRequest: ...
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        state: _builtins.str = ...,
+        page: Global___PageRequest | None = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "namespace", b"namespace", "page", b"page", "state", b"state", "tenant", b"tenant", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListDevicesRequest: _TypeAlias = ListDevicesRequest  # noqa: Y015
+
+@_typing.final
+class DeviceSummary(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    EXPIRY_S_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_MESSAGES_FIELD_NUMBER: _builtins.int
+    client_id: _builtins.str
+    topic: _builtins.str
+    user: _builtins.str
+    state: _builtins.str
+    since_ms: _builtins.int
+    address: _builtins.str
+    expiry_s: _builtins.int
+    subscriptions: _builtins.int
+    backlog_messages: _builtins.int
+    in_flight_messages: _builtins.int
+    def __init__(
+        self,
+        *,
+        client_id: _builtins.str = ...,
+        topic: _builtins.str = ...,
+        user: _builtins.str = ...,
+        state: _builtins.str = ...,
+        since_ms: _builtins.int = ...,
+        address: _builtins.str = ...,
+        expiry_s: _builtins.int = ...,
+        subscriptions: _builtins.int = ...,
+        backlog_messages: _builtins.int = ...,
+        in_flight_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "backlog_messages", b"backlog_messages", "client_id", b"client_id", "expiry_s", b"expiry_s", "in_flight_messages", b"in_flight_messages", "since_ms", b"since_ms", "state", b"state", "subscriptions", b"subscriptions", "topic", b"topic", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceSummary: _TypeAlias = DeviceSummary  # noqa: Y015
+
+@_typing.final
+class DeviceTopic(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SESSIONS_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
+    RETAINED_MESSAGES_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    sessions: _builtins.int
+    connected: _builtins.int
+    retained_messages: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        sessions: _builtins.int = ...,
+        connected: _builtins.int = ...,
+        retained_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connected", b"connected", "retained_messages", b"retained_messages", "sessions", b"sessions", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceTopic: _TypeAlias = DeviceTopic  # noqa: Y015
+
+@_typing.final
+class DevicesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    DEVICES_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceSummary]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceTopic]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        devices: _abc.Iterable[Global___DeviceSummary] | None = ...,
+        page: Global___PageInfo | None = ...,
+        topics: _abc.Iterable[Global___DeviceTopic] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["devices", b"devices", "error", b"error", "page", b"page", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DevicesReply: _TypeAlias = DevicesReply  # noqa: Y015
+
+@_typing.final
+class DeviceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    client_id: _builtins.str
+    forwarded: _builtins.bool
+    @_builtins.property
+    def page(self) -> Global___PageRequest:
+        """For GetDevice, the page of subscriptions."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+        page: Global___PageRequest | None = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_id", b"client_id", "forwarded", b"forwarded", "page", b"page", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceRequest: _TypeAlias = DeviceRequest  # noqa: Y015
+
+@_typing.final
+class DeviceSubscription(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FILTER_FIELD_NUMBER: _builtins.int
+    QOS_FIELD_NUMBER: _builtins.int
+    NO_LOCAL_FIELD_NUMBER: _builtins.int
+    RETAIN_AS_PUBLISHED_FIELD_NUMBER: _builtins.int
+    IDENTIFIER_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    GROUP_MEMBERS_FIELD_NUMBER: _builtins.int
+    GROUP_BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    filter: _builtins.str
+    qos: _builtins.int
+    no_local: _builtins.bool
+    retain_as_published: _builtins.bool
+    identifier: _builtins.int
+    group: _builtins.str
+    group_members: _builtins.int
+    group_backlog_messages: _builtins.int
+    def __init__(
+        self,
+        *,
+        filter: _builtins.str = ...,
+        qos: _builtins.int = ...,
+        no_local: _builtins.bool = ...,
+        retain_as_published: _builtins.bool = ...,
+        identifier: _builtins.int = ...,
+        group: _builtins.str = ...,
+        group_members: _builtins.int = ...,
+        group_backlog_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["filter", b"filter", "group", b"group", "group_backlog_messages", b"group_backlog_messages", "group_members", b"group_members", "identifier", b"identifier", "no_local", b"no_local", "qos", b"qos", "retain_as_published", b"retain_as_published"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceSubscription: _TypeAlias = DeviceSubscription  # noqa: Y015
+
+@_typing.final
+class DeviceConnection(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    PROTOCOL_VERSION_FIELD_NUMBER: _builtins.int
+    KEEP_ALIVE_S_FIELD_NUMBER: _builtins.int
+    MAX_IN_FLIGHT_MESSAGES_FIELD_NUMBER: _builtins.int
+    AWAITING_ACKNOWLEDGEMENT_SINCE_MS_FIELD_NUMBER: _builtins.int
+    RATE_LIMITED_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    protocol_version: _builtins.str
+    keep_alive_s: _builtins.int
+    max_in_flight_messages: _builtins.int
+    awaiting_acknowledgement_since_ms: _builtins.int
+    rate_limited: _builtins.bool
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        protocol_version: _builtins.str = ...,
+        keep_alive_s: _builtins.int = ...,
+        max_in_flight_messages: _builtins.int = ...,
+        awaiting_acknowledgement_since_ms: _builtins.int = ...,
+        rate_limited: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaiting_acknowledgement_since_ms", b"awaiting_acknowledgement_since_ms", "id", b"id", "keep_alive_s", b"keep_alive_s", "max_in_flight_messages", b"max_in_flight_messages", "protocol_version", b"protocol_version", "rate_limited", b"rate_limited"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceConnection: _TypeAlias = DeviceConnection  # noqa: Y015
+
+@_typing.final
+class DeviceWill(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MQTT_TOPIC_FIELD_NUMBER: _builtins.int
+    PAYLOAD_BYTES_FIELD_NUMBER: _builtins.int
+    QOS_FIELD_NUMBER: _builtins.int
+    RETAIN_FIELD_NUMBER: _builtins.int
+    DELAY_S_FIELD_NUMBER: _builtins.int
+    mqtt_topic: _builtins.str
+    payload_bytes: _builtins.int
+    qos: _builtins.int
+    retain: _builtins.bool
+    delay_s: _builtins.int
+    def __init__(
+        self,
+        *,
+        mqtt_topic: _builtins.str = ...,
+        payload_bytes: _builtins.int = ...,
+        qos: _builtins.int = ...,
+        retain: _builtins.bool = ...,
+        delay_s: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_s", b"delay_s", "mqtt_topic", b"mqtt_topic", "payload_bytes", b"payload_bytes", "qos", b"qos", "retain", b"retain"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceWill: _TypeAlias = DeviceWill  # noqa: Y015
+
+@_typing.final
+class Disconnect(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    address: _builtins.str
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        address: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "reason", b"reason", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Disconnect: _TypeAlias = Disconnect  # noqa: Y015
+
+@_typing.final
+class Takeover(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    OLD_ADDRESS_FIELD_NUMBER: _builtins.int
+    NEW_ADDRESS_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    old_address: _builtins.str
+    new_address: _builtins.str
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        old_address: _builtins.str = ...,
+        new_address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["new_address", b"new_address", "old_address", b"old_address", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Takeover: _TypeAlias = Takeover  # noqa: Y015
+
+@_typing.final
+class DroppedMessages(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CAUSE_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    cause: _builtins.str
+    messages: _builtins.int
+    last_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        cause: _builtins.str = ...,
+        messages: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "last_ms", b"last_ms", "messages", b"messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DroppedMessages: _TypeAlias = DroppedMessages  # noqa: Y015
+
+@_typing.final
+class DeviceReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    CONNECTION_FIELD_NUMBER: _builtins.int
+    WILL_FIELD_NUMBER: _builtins.int
+    LAST_DISCONNECT_FIELD_NUMBER: _builtins.int
+    TAKEOVERS_FIELD_NUMBER: _builtins.int
+    DROPPED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def summary(self) -> Global___DeviceSummary: ...
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceSubscription]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    @_builtins.property
+    def connection(self) -> Global___DeviceConnection: ...
+    @_builtins.property
+    def will(self) -> Global___DeviceWill: ...
+    @_builtins.property
+    def last_disconnect(self) -> Global___Disconnect: ...
+    @_builtins.property
+    def takeovers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Takeover]: ...
+    @_builtins.property
+    def dropped(self) -> _containers.RepeatedCompositeFieldContainer[Global___DroppedMessages]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        summary: Global___DeviceSummary | None = ...,
+        subscriptions: _abc.Iterable[Global___DeviceSubscription] | None = ...,
+        page: Global___PageInfo | None = ...,
+        connection: Global___DeviceConnection | None = ...,
+        will: Global___DeviceWill | None = ...,
+        last_disconnect: Global___Disconnect | None = ...,
+        takeovers: _abc.Iterable[Global___Takeover] | None = ...,
+        dropped: _abc.Iterable[Global___DroppedMessages] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "error", b"error", "last_disconnect", b"last_disconnect", "page", b"page", "summary", b"summary", "will", b"will"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connection", b"connection", "dropped", b"dropped", "error", b"error", "last_disconnect", b"last_disconnect", "page", b"page", "subscriptions", b"subscriptions", "summary", b"summary", "takeovers", b"takeovers", "will", b"will"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceReply: _TypeAlias = DeviceReply  # noqa: Y015
+
+@_typing.final
+class EndedSessionReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    backlog_messages: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        backlog_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "error", b"error"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndedSessionReply: _TypeAlias = EndedSessionReply  # noqa: Y015
+
+@_typing.final
+class ListRetainedRequest(_message.Message):
+    """At most one of prefix and mqtt_filter may be set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    MQTT_FILTER_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    prefix: _builtins.str
+    """Empty, or it ends with a slash."""
+    mqtt_filter: _builtins.str
+    limit: _builtins.int
+    """1 to 1,000."""
+    after: _builtins.str
+    """The `next_after` of the previous page."""
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        mqtt_filter: _builtins.str = ...,
+        limit: _builtins.int = ...,
+        after: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "forwarded", b"forwarded", "limit", b"limit", "mqtt_filter", b"mqtt_filter", "prefix", b"prefix", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRetainedRequest: _TypeAlias = ListRetainedRequest  # noqa: Y015
+
+@_typing.final
+class RetainedMessage(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class PropertiesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    MQTT_TOPIC_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    PAYLOAD_BYTES_FIELD_NUMBER: _builtins.int
+    QOS_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    PROPERTIES_FIELD_NUMBER: _builtins.int
+    mqtt_topic: _builtins.str
+    payload: _builtins.bytes
+    payload_bytes: _builtins.int
+    qos: _builtins.int
+    expires_ms: _builtins.int
+    @_builtins.property
+    def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        mqtt_topic: _builtins.str = ...,
+        payload: _builtins.bytes = ...,
+        payload_bytes: _builtins.int = ...,
+        qos: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
+        properties: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_ms", b"expires_ms", "mqtt_topic", b"mqtt_topic", "payload", b"payload", "payload_bytes", b"payload_bytes", "properties", b"properties", "qos", b"qos"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetainedMessage: _TypeAlias = RetainedMessage  # noqa: Y015
+
+@_typing.final
+class RetainedNode(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MQTT_TOPIC_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    MESSAGES_BELOW_FIELD_NUMBER: _builtins.int
+    HAS_MORE_BELOW_FIELD_NUMBER: _builtins.int
+    mqtt_topic: _builtins.str
+    messages_below: _builtins.int
+    has_more_below: _builtins.bool
+    @_builtins.property
+    def message(self) -> Global___RetainedMessage: ...
+    def __init__(
+        self,
+        *,
+        mqtt_topic: _builtins.str = ...,
+        message: Global___RetainedMessage | None = ...,
+        messages_below: _builtins.int = ...,
+        has_more_below: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_more_below", b"has_more_below", "message", b"message", "messages_below", b"messages_below", "mqtt_topic", b"mqtt_topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetainedNode: _TypeAlias = RetainedNode  # noqa: Y015
+
+@_typing.final
+class RetainedPageReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    NEXT_AFTER_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    next_after: _builtins.str
+    problem: _builtins.str
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RetainedNode]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        nodes: _abc.Iterable[Global___RetainedNode] | None = ...,
+        next_after: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "next_after", b"next_after", "nodes", b"nodes", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetainedPageReply: _TypeAlias = RetainedPageReply  # noqa: Y015
+
+@_typing.final
+class RetainedRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    MQTT_TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    mqtt_topic: _builtins.str
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        mqtt_topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "mqtt_topic", b"mqtt_topic", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetainedRequest: _TypeAlias = RetainedRequest  # noqa: Y015
+
+@_typing.final
+class RetainedReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def message(self) -> Global___RetainedMessage: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        message: Global___RetainedMessage | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "message", b"message"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetainedReply: _TypeAlias = RetainedReply  # noqa: Y015
+
+@_typing.final
 class PageRequest(_message.Message):
     """Selects one page of a list. The fields are described in magnetar.admin.pages."""
 

@@ -169,6 +169,41 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.FromString,
                 _registered_method=True)
+        self.ListDevices = channel.unary_unary(
+                '/magnetar.v1.Admin/ListDevices',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListDevicesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DevicesReply.FromString,
+                _registered_method=True)
+        self.GetDevice = channel.unary_unary(
+                '/magnetar.v1.Admin/GetDevice',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DeviceReply.FromString,
+                _registered_method=True)
+        self.DisconnectDevice = channel.unary_unary(
+                '/magnetar.v1.Admin/DisconnectDevice',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.EndDeviceSession = channel.unary_unary(
+                '/magnetar.v1.Admin/EndDeviceSession',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.EndedSessionReply.FromString,
+                _registered_method=True)
+        self.ListRetained = channel.unary_unary(
+                '/magnetar.v1.Admin/ListRetained',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRetainedRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RetainedPageReply.FromString,
+                _registered_method=True)
+        self.GetRetained = channel.unary_unary(
+                '/magnetar.v1.Admin/GetRetained',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RetainedRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RetainedReply.FromString,
+                _registered_method=True)
+        self.DeleteRetained = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteRetained',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RetainedRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.CreateAcls = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateAcls',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateAclsRequest.SerializeToString,
@@ -861,6 +896,48 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CloseConnections(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListDevices(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetDevice(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DisconnectDevice(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndDeviceSession(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRetained(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRetained(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteRetained(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1686,6 +1763,41 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.CloseConnections,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.SerializeToString,
+            ),
+            'ListDevices': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListDevices,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListDevicesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DevicesReply.SerializeToString,
+            ),
+            'GetDevice': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDevice,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DeviceReply.SerializeToString,
+            ),
+            'DisconnectDevice': grpc.unary_unary_rpc_method_handler(
+                    servicer.DisconnectDevice,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'EndDeviceSession': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndDeviceSession,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeviceRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.EndedSessionReply.SerializeToString,
+            ),
+            'ListRetained': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRetained,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRetainedRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RetainedPageReply.SerializeToString,
+            ),
+            'GetRetained': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRetained,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RetainedRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RetainedReply.SerializeToString,
+            ),
+            'DeleteRetained': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteRetained,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RetainedRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'CreateAcls': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateAcls,
@@ -2942,6 +3054,195 @@ class Admin:
             '/magnetar.v1.Admin/CloseConnections',
             magnetar_dot_wire_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ClosedConnectionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListDevices(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListDevices',
+            magnetar_dot_wire_dot_admin__pb2.ListDevicesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DevicesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetDevice(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetDevice',
+            magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DeviceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DisconnectDevice(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DisconnectDevice',
+            magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndDeviceSession(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/EndDeviceSession',
+            magnetar_dot_wire_dot_admin__pb2.DeviceRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.EndedSessionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRetained(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListRetained',
+            magnetar_dot_wire_dot_admin__pb2.ListRetainedRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RetainedPageReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRetained(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetRetained',
+            magnetar_dot_wire_dot_admin__pb2.RetainedRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RetainedReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteRetained(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteRetained',
+            magnetar_dot_wire_dot_admin__pb2.RetainedRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,6 +67,13 @@ class AdminStub:
     ListRefusals: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]
     ListConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]
     CloseConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]
+    ListDevices: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListDevicesRequest, _admin_pb2.DevicesReply]
+    GetDevice: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.DeviceReply]
+    DisconnectDevice: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.DoneReply]
+    EndDeviceSession: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.EndedSessionReply]
+    ListRetained: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRetainedRequest, _admin_pb2.RetainedPageReply]
+    GetRetained: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RetainedRequest, _admin_pb2.RetainedReply]
+    DeleteRetained: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RetainedRequest, _admin_pb2.DoneReply]
     CreateAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]
     ListAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
     DeleteAcls: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]
@@ -265,6 +272,13 @@ class AdminAsyncStub(AdminStub):
     ListRefusals: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]  # type: ignore[assignment]
     ListConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]  # type: ignore[assignment]
     CloseConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]  # type: ignore[assignment]
+    ListDevices: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListDevicesRequest, _admin_pb2.DevicesReply]  # type: ignore[assignment]
+    GetDevice: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.DeviceReply]  # type: ignore[assignment]
+    DisconnectDevice: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    EndDeviceSession: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeviceRequest, _admin_pb2.EndedSessionReply]  # type: ignore[assignment]
+    ListRetained: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRetainedRequest, _admin_pb2.RetainedPageReply]  # type: ignore[assignment]
+    GetRetained: _aio.UnaryUnaryMultiCallable[_admin_pb2.RetainedRequest, _admin_pb2.RetainedReply]  # type: ignore[assignment]
+    DeleteRetained: _aio.UnaryUnaryMultiCallable[_admin_pb2.RetainedRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     CreateAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateAclsRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
     DeleteAcls: _aio.UnaryUnaryMultiCallable[_admin_pb2.AclFilterRequest, _admin_pb2.AclsReply]  # type: ignore[assignment]
@@ -622,6 +636,55 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.CloseConnectionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ClosedConnectionsReply, _abc.Awaitable[_admin_pb2.ClosedConnectionsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListDevices(
+        self,
+        request: _admin_pb2.ListDevicesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DevicesReply, _abc.Awaitable[_admin_pb2.DevicesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetDevice(
+        self,
+        request: _admin_pb2.DeviceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DeviceReply, _abc.Awaitable[_admin_pb2.DeviceReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DisconnectDevice(
+        self,
+        request: _admin_pb2.DeviceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def EndDeviceSession(
+        self,
+        request: _admin_pb2.DeviceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.EndedSessionReply, _abc.Awaitable[_admin_pb2.EndedSessionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRetained(
+        self,
+        request: _admin_pb2.ListRetainedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RetainedPageReply, _abc.Awaitable[_admin_pb2.RetainedPageReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetRetained(
+        self,
+        request: _admin_pb2.RetainedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RetainedReply, _abc.Awaitable[_admin_pb2.RetainedReply]]: ...
+
+    @_abc_1.abstractmethod
+    def DeleteRetained(
+        self,
+        request: _admin_pb2.RetainedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def CreateAcls(

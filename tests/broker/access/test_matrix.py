@@ -35,7 +35,8 @@ ALLOWED = {
     ROLES: "cluster.health",
     ROLES[1:]: """
         cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
-        definitions.export""",
+        definitions.export
+        devices.list retained.read retained.delete""",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
         messages.last_ids schedule.count schemas.get schemas.check exchanges.list exchanges.get
@@ -53,6 +54,7 @@ ALLOWED = {
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
         connections.list connections.close
         topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
+        devices.get devices.close
         users.list users.set""",
 }
 """All other operations are for `root` alone."""

@@ -13,6 +13,7 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.messages import OVERHEAD_BYTES, Stored
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.retained.reader import Copy, Postponed, RetainedReader
+from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import (
     Acknowledged,
@@ -95,7 +96,7 @@ class Delivery:
     def attach(self, connection: RemoteConnection, session: MqttSession) -> None:
         """Give a session a connection, which is first sent the messages that were in flight."""
         connection.session, connection.resend = session, dict.fromkeys(session.in_flight)
-        self.online[session] = connection
+        self.online[session], connection.progress_ms = connection, self._clock.wall_ms()
         traffic = self._store.traffic
         traffic.connects += 1
         traffic.max_connections = max(traffic.max_connections, len(self.online))
@@ -207,9 +208,15 @@ class Delivery:
             raise _NotCached
         else:
             stored = self._cache[queued.ordinal][0]
-            self._counters.deleted_messages += stored is None
-            self._store.traffic.dropped += stored is None
+            if stored is None:
+                self._counters.deleted_messages += 1
+                self.dropped(session, Drop.DELETED)
         return stored
+
+    def dropped(self, session: MqttSession, cause: Drop) -> None:
+        """Count a queued message that the session's client does not get."""
+        self._store.traffic.dropped += 1
+        session.open_history().drop(cause, self._clock.wall_ms())
 
     def _topic_of(self, queued: Queued) -> str:
         """Return the topic of a live message, or "" if it is gone. Raises _NotCached."""
@@ -244,8 +251,12 @@ class Delivery:
         self.needs_log[session] = None
         self.log_needed.wake()
 
-    def _max_in_flight(self, connection: RemoteConnection) -> int:
-        """As for the rates, a connection is a consumer with a subscription of its own."""
+    def is_rate_limited(self, session: MqttSession) -> bool:
+        """Return whether a dispatch rate applies to an online session."""
+        return bool(self._throttles[session].queues)
+
+    def max_in_flight(self, connection: RemoteConnection) -> int:
+        """Return its limit. To the policies, it is a consumer with a subscription of its own."""
         policies, limit = self._host.policies, connection.max_in_flight
         if 0 < policies.max_unacked_messages_per_consumer < limit:
             limit = policies.max_unacked_messages_per_consumer
@@ -255,7 +266,7 @@ class Delivery:
 
     def _drain(self, connection: RemoteConnection, session: MqttSession) -> bool:
         """Send what the connection can take. Return whether it could take more."""
-        throttle, max_in_flight = self._throttles[session], self._max_in_flight(connection)
+        throttle, max_in_flight = self._throttles[session], self.max_in_flight(connection)
         try:
             while connection.unread_bytes < WINDOW_BYTES:
                 has_room = len(session.in_flight) - len(connection.resend) < max_in_flight
@@ -308,7 +319,7 @@ class Delivery:
             self.reader.live_sent(session)
         if stored is not None and 0 < stored.expires_ms <= self._clock.wall_ms():
             self._counters.expired_messages += 1
-            self._store.traffic.dropped += 1
+            self.dropped(session, Drop.EXPIRED)
             stored = None
         if stored is not None and queued.qos:
             packet_id = _free_packet_id(session)
@@ -338,6 +349,8 @@ class Delivery:
     ) -> Event:
         size_bytes = stored.message.ByteSize() + OVERHEAD_BYTES
         connection.unread_bytes += size_bytes
+        if packet_id and len(session.in_flight) - len(connection.resend) == 1:
+            connection.progress_ms = self._clock.wall_ms()
         traffic = self._store.traffic
         self._fetcher.count(1, size_bytes - OVERHEAD_BYTES)
         traffic.sent += 1
@@ -407,6 +420,7 @@ class Delivery:
         if event.credit_bytes:
             self._journal.send(connection, request=event.request, credit_bytes=event.credit_bytes)
         connection.resend.pop(packet_id, None)
+        connection.progress_ms = self._clock.wall_ms()
         self._changed[session] = None
 
     def _release(self, connection: RemoteConnection, session: MqttSession, packet_id: int) -> Event:

@@ -17,6 +17,7 @@ from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.dispatch.deferring import Deferring
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.dispatch.matching import Found, copy_for, matches, messages_in
+from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal
 from broker.features.mqtt.state.records import Lagging, Received, Retained, Skipping
 from broker.features.mqtt.state.session import MqttSession
@@ -55,6 +56,8 @@ class Routing:
         self._store = store
         self._limits = context.limits
         self._level = context.level
+        self._clock = context.clock
+        self._deletions_skipped = 0
         self._journal = journal
         self._delivery = delivery
         self._transactions = host.log.transactions
@@ -112,6 +115,7 @@ class Routing:
 
     def _skip_deleted(self, ordinal: int, start: int) -> int:
         if start > ordinal and not self._owed.start <= ordinal < self._owed.below:
+            self._deletions_skipped += 1
             _log.warning(
                 "%s: messages %d to %d were deleted before all MQTT sessions had them",
                 self._name,
@@ -157,6 +161,8 @@ class Routing:
             is_owed = queued.qos > 0 or not store.is_offline(session)
             if session.retained is not None and heading.retain and not queued.qos:
                 self._delivery.reader.note_live(session, found.ordinal, not is_owed)
+            if not is_owed:
+                session.open_history().drop(Drop.OFFLINE, self._clock.wall_ms())
             if session.lagging_from is not None:
                 if not queued.qos:
                     self._note_skipping(session, found.ordinal, not is_owed)
@@ -194,13 +200,15 @@ class Routing:
         """Match some of the messages that a lagging session has missed. The caller commits."""
         if (first := session.lagging_from) is None:
             return
-        routed = self._store.routed_ordinal
+        routed, skipped = self._store.routed_ordinal, self._deletions_skipped
         if entries := self._take_unread(session.id):
             end = entries[-1].end_ordinal
         else:
             entries, end = await self._read(first)
         if session.id not in self._store.sessions:
             return
+        if skipped != self._deletions_skipped:
+            session.open_history().has_missed_deleted = True
         end = min(end, self._store.routed_ordinal) if end > first else routed
         open_entries = self._deferring.open_entries(entries)
         for found in messages_in(self._name, entries, first, end):
@@ -226,6 +234,10 @@ class Routing:
                 session.missed -= 1
         is_lagging = end < self._store.routed_ordinal
         self._journal.change(Lagging(session.id, is_lagging, end), session.is_durable)
+        if not is_lagging and (history := session.history) and history.has_missed_deleted:
+            history.has_missed_deleted = False
+            if messages := 1 if session.missed is None else session.missed:
+                history.drop(Drop.DELETED, self._clock.wall_ms(), messages)
 
     def _keep_unread(self, session_id: int, entries: list[StoredEntry]) -> None:
         self._unread[session_id] = entries

@@ -34,8 +34,7 @@ class BrokerLink:
         for event in Events.FromString(request.mqtt_events).events:
             number, kind = event.connection, event.kind
             if kind == Event.CONNECT or kind == Event.RESUME:
-                client_id = event.connect.client_id
-                connections[number] = RemoteConnection(self.send, self.id, number, client_id)
+                connections[number] = RemoteConnection(self.send, self.id, number, event.connect)
             handle(
                 connections.pop(number) if kind == Event.DISCONNECT else connections[number], event
             )

@@ -160,10 +160,13 @@ class LinkedConnection:
         if self.state is State.CONNECTING:
             event.is_duplicate = True
             return event
+        first = event.connect
         return Event(
             kind=Event.RESUME,
             connect=Connect(
-                client_id=event.connect.client_id, receive_maximum=event.connect.receive_maximum
+                client_id=first.client_id,
+                receive_maximum=first.receive_maximum,
+                origin=first.origin,
             ),
             delivery=self._last_delivery,
             unacknowledged=self._unacknowledged,

@@ -9,4 +9,5 @@ docs/adr/0087-retained-messages-are-sorted-runs.md gives the reasons.
 - `limit`: refuses messages above `mqtt.retained_bytes`.
 - `positions`: how far a session has read. They are a part of its stored state.
 - `reader`: chooses the retained message that a session is sent next.
+- `browser`: lists them for operators.
 """

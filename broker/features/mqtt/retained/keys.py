@@ -26,6 +26,11 @@ def after(key: str) -> str:
     return key + SEPARATOR
 
 
+def after_children(key: str) -> str:
+    """Return the lowest key above this one and all that have further levels."""
+    return key + _AFTER_CHILDREN
+
+
 def has_wildcard(topic_filter: str) -> bool:
     return "+" in topic_filter or "#" in topic_filter
 
@@ -71,3 +76,18 @@ class Pattern:
             if len(parts) == len(levels):
                 return key
         return None if wildcard is None else SEPARATOR.join(parts[: wildcard + 1]) + _AFTER_CHILDREN
+
+
+class Subtree(Pattern):
+    """All keys with a prefix, which is empty or ends with `SEPARATOR`."""
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self.end = after_children(prefix[:-1]) if prefix else None
+
+    @cached_property
+    def matches(self) -> Callable[[str], object]:
+        return lambda key: key.startswith(self._prefix)
+
+    def seek(self, key: str) -> str | None:
+        return max(key, self._prefix) if self.end is None or key < self.end else None

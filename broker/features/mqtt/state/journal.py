@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from broker.features.mqtt.context import MqttHost
-from broker.features.mqtt.events_pb2 import Event, Events
+from broker.features.mqtt.events_pb2 import Connect, Event, Events
 from broker.features.mqtt.state.records import Acknowledged, MqttChange, records_of
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
@@ -26,22 +26,34 @@ class RemoteConnection:
     """A client's connection at any broker."""
 
     __slots__ = (
+        "address",
         "client_id",
+        "connection_id",
         "has_ended",
         "id",
+        "keep_alive_s",
         "link",
         "max_in_flight",
+        "progress_ms",
+        "protocol_level",
         "resend",
         "send",
         "session",
+        "since_ms",
         "unread_bytes",
     )
 
-    def __init__(self, send: Send, link: int, number: int, client_id: str) -> None:
+    def __init__(self, send: Send, link: int, number: int, connect: Connect) -> None:
         self.send = send
         self.link = link
         self.id = number
-        self.client_id = client_id
+        self.client_id, origin = connect.client_id, connect.origin
+        self.address, self.connection_id = origin.address, origin.connection_id
+        self.since_ms, self.keep_alive_s = origin.since_ms, origin.keep_alive_s
+        self.protocol_level = origin.protocol_level
+        """0 if its broker runs release 0.3.0, which tells none of these five."""
+        self.progress_ms = 0
+        """When it last acknowledged a message, or was sent one while it had none in flight."""
         self.session: MqttSession | None = None
         """Set from the acceptance of the connection until its end."""
         self.has_ended = False

@@ -8,6 +8,7 @@ from itertools import chain
 from typing import Final
 
 from broker.features.mqtt.retained.positions import Position, Positions
+from broker.features.mqtt.state.history import History
 from broker.features.mqtt.state.records import (
     Attached,
     Deferred,
@@ -39,6 +40,7 @@ class MqttSession:
         "checked_filters",
         "deferred",
         "deliveries",
+        "history",
         "id",
         "in_flight",
         "is_stalled",
@@ -83,6 +85,12 @@ class MqttSession:
         self.deliveries: dict[int, int] = {}
         """The number of each message in flight, by packet id; see `Attached`."""
         self.last_packet_id = self.last_delivery = 0
+        self.history: History | None = None
+
+    def open_history(self) -> History:
+        if self.history is None:
+            self.history = History()
+        return self.history
 
     @property
     def is_persistent(self) -> bool:

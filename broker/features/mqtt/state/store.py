@@ -8,6 +8,7 @@ from itertools import chain
 
 from broker.features.mqtt.retained.positions import Positions
 from broker.features.mqtt.retained.table import RetainedTable
+from broker.features.mqtt.state.history import MAX_ENDED, History
 from broker.features.mqtt.state.records import (
     Acknowledged,
     Attached,
@@ -87,6 +88,8 @@ class MqttStore:
         """By a shared subscription's session id, the offline sessions that have its messages."""
         self.newly_stranded: dict[int, None] = {}
         """The keys of `stranded` that delivery has not looked at yet."""
+        self.ended: dict[str, History] = {}
+        """By client id, the histories of the sessions that have ended last."""
         self.was_handed_off = False
         self.is_handed_off = False
         """Whether this owner has handed off, so that a later snapshot has to say that too."""
@@ -132,6 +135,7 @@ class MqttStore:
             self._apply_to(session, change)
         elif isinstance(change, Opened):
             self.sessions[change.session] = self.by_client[change.client_id] = MqttSession(change)
+            self.sessions[change.session].history = self.ended.pop(change.client_id, None)
             self.last_session_id = max(self.last_session_id, change.session)
 
     def _apply_to(self, session: MqttSession, change: MqttChange) -> None:
@@ -189,6 +193,21 @@ class MqttStore:
                 self.queued_messages -= len(session.queue) + len(session.deferred)
                 self.deferring.pop(session, None)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
+                if session.history is not None:
+                    self._keep_history(session.opened.client_id, session.history)
+
+    def history_of(self, client_id: str) -> History:
+        """Return the history of a client id, even if its session has ended."""
+        if (session := self.by_client.get(client_id)) is not None:
+            return session.open_history()
+        if client_id not in self.ended:
+            self._keep_history(client_id, History())
+        return self.ended[client_id]
+
+    def _keep_history(self, client_id: str, history: History) -> None:
+        self.ended[client_id] = history
+        if len(self.ended) > MAX_ENDED:
+            del self.ended[next(iter(self.ended))]
 
     def _change_backlog(self, session: MqttSession, change: BacklogChange) -> None:
         match change:

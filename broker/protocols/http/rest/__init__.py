@@ -13,8 +13,8 @@ Modules, in reading order:
 - `refusals`, `unsupported`: convert errors to responses
 - `clusters`, `tenants`, `topics`, `subscriptions`, `backlogs`, `schedule`, `dead_letters`,
   `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,
-  `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`: the routes, by
-  subject
+  `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
+  routes, by subject
 - `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead
 - `pulsar_policies`, `quotas`, `statistics`, `messages`, `urls`: convert to Pulsar's formats
 - `paging`: splits long lists

@@ -41,6 +41,8 @@ PARTS: Final[dict[str, Part]] = {
     "user": Part(str, "Name of a stored user, without its tenant"),
     "accessKey": Part(str, "An access key of a stored user"),
     "connection": Part(str, "Id of a connection, from the list of connections"),
+    "clientId": Part(str, "Client id of an MQTT session"),
+    "mqttTopic": Part(str, "An MQTT topic, with each `/` encoded as `%2F`"),
     "tokenId": Part(str, "Id of a token, as `magnetar token show` prints it"),
     "subscription": Part(str, "Name of a subscription; decoded twice, so encode `+` and `%` twice"),
     "ledger": Part(Count, "Ledger of the message"),

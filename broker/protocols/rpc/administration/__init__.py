@@ -5,6 +5,7 @@
   `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
   `broker.service.administration`
 - `connection_calls`: the handlers for the connections of clients
+- `device_calls`: the handlers for MQTT sessions and retained messages
 - `definition_calls`: the import and export of RabbitMQ's definitions
 - `user_calls`: the handlers for stored users
 - `balance_calls`: the calls between brokers that move topics

@@ -20,6 +20,7 @@ from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
 from broker.protocols.rpc.administration.connection_calls import ConnectionCalls
 from broker.protocols.rpc.administration.definition_calls import DefinitionCalls
+from broker.protocols.rpc.administration.device_calls import DeviceCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
 from broker.protocols.rpc.administration.group_calls import GroupCalls
 from broker.protocols.rpc.administration.half_message_calls import HalfMessageCalls
@@ -53,6 +54,7 @@ CALL_GROUPS = (
     BalanceCalls,
     AccessCalls,
     ConnectionCalls,
+    DeviceCalls,
     ClusterCalls,
     OperationCalls,
     InspectionCalls,

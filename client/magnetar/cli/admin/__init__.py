@@ -9,6 +9,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
 - `permissions`, `acls`, `access`: access control.
 - `connections`: the connections of clients.
+- `devices`: MQTT sessions and retained messages.
 - `users`: stored users. `user_files` reads the files that it imports.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
 - `exchanges`, `queues`: exchanges, bindings and queues.

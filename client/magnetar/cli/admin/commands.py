@@ -10,6 +10,7 @@ from magnetar.cli.admin import (
     cluster,
     clusters,
     connections,
+    devices,
     exchanges,
     ledgers,
     messages,
@@ -33,6 +34,7 @@ app.add_typer(acls.app, name="acls")
 app.add_typer(access.app, name="access")
 app.add_typer(users.app, name="users")
 app.add_typer(connections.app, name="connections")
+app.add_typer(devices.app, name="devices")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")

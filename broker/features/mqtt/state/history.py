@@ -1,0 +1,55 @@
+"""What has lately happened to a client id. Only the current owner knows it; it is not stored."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from magnetar.admin.device_values import Disconnect, DroppedMessages, Takeover
+
+MAX_TAKEOVERS: Final = 5
+MAX_ENDED: Final = 1_000
+"""How many client ids keep their history after the end of their session."""
+
+
+class Drop(StrEnum):
+    """Why a message that matched a subscription was not sent."""
+
+    TOO_LARGE = "too_large"
+    DELETED = "deleted"
+    SESSION_EXPIRED = "session_expired"
+    EXPIRED = "expired"
+    OFFLINE = "offline"
+
+
+class _Dropped(NamedTuple):
+    messages: int
+    last_ms: int
+
+
+class History:
+    """The last disconnect of one client id, its last takeovers, and its dropped messages."""
+
+    __slots__ = ("_dropped", "disconnect", "has_missed_deleted", "takeovers")
+
+    def __init__(self) -> None:
+        self.disconnect: Disconnect | None = None
+        self.takeovers: tuple[Takeover, ...] = ()
+        """The oldest is first."""
+        self.has_missed_deleted = False
+        """Whether its session has skipped a deleted part of the log since it began to lag."""
+        self._dropped: dict[str, _Dropped] = {}
+
+    def add_takeover(self, takeover: Takeover) -> None:
+        self.takeovers = (*self.takeovers, takeover)[-MAX_TAKEOVERS:]
+
+    def drop(self, cause: Drop, now_ms: int, messages: int = 1) -> None:
+        before = self._dropped.get(cause)
+        self._dropped[cause] = _Dropped(messages + (before.messages if before else 0), now_ms)
+
+    def last_drop_ms(self, cause: str) -> int:
+        return self._dropped[cause].last_ms if cause in self._dropped else 0
+
+    @property
+    def dropped(self) -> tuple[DroppedMessages, ...]:
+        return tuple(DroppedMessages(str(cause), *one) for cause, one in self._dropped.items())

@@ -1,0 +1,290 @@
+"""Routes for MQTT sessions and retained messages. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from dataclasses import asdict
+from typing import Final
+
+from broker.protocols.http.rest.models import Count, Model
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.route import Call, Route
+from magnetar.admin import device_values
+from magnetar.admin.pages import DEFAULT_LIMIT
+
+_TOPIC: Final = "/admin/v2/devices/{tenant}/{namespace}/{topic}"
+_SESSION: Final = _TOPIC + "/sessions/{clientId}"
+_RETAINED: Final = _TOPIC + "/retained/{mqttTopic}"
+
+
+class DeviceQuery(PageQuery):
+    """Selects MQTT sessions. `state` is connected, offline or reconnecting."""
+
+    tenant: str = ""
+    namespace: str = ""
+    topic: str = ""
+    state: str = ""
+
+
+class DeviceSummary(Model):
+    """An MQTT session. `sinceMs` is when it has connected or gone offline."""
+
+    client_id: str
+    topic: str
+    user: str
+    state: str
+    since_ms: int
+    address: str
+    expiry_s: int
+    subscriptions: int
+    backlog_messages: int
+    in_flight_messages: int
+
+
+class DeviceTopic(Model):
+    """A topic that has MQTT sessions or retained messages. -1 means unknown."""
+
+    topic: str
+    sessions: int
+    connected: int
+    retained_messages: int
+
+
+class DeviceList(Model):
+    """One page of MQTT sessions, and the 100 topics with the most sessions."""
+
+    devices: list[DeviceSummary]
+    page: PageInfo
+    topics: list[DeviceTopic]
+
+
+class DeviceSubscription(Model):
+    """A subscription of an MQTT session. A shared one has a `group`."""
+
+    filter: str
+    qos: int
+    no_local: bool
+    retain_as_published: bool
+    identifier: int
+    group: str
+    group_members: int
+    group_backlog_messages: int
+
+
+class DeviceConnection(Model):
+    """The connection of an MQTT session."""
+
+    id: str
+    protocol_version: str
+    keep_alive_s: int
+    max_in_flight_messages: int
+    awaiting_acknowledgement_since_ms: int
+    rate_limited: bool
+
+
+class DeviceWill(Model):
+    """The message that is published if a connection fails."""
+
+    mqtt_topic: str
+    payload_bytes: int
+    qos: int
+    retain: bool
+    delay_s: int
+
+
+class Disconnect(Model):
+    """The end of an MQTT client's connection."""
+
+    time_ms: int
+    address: str
+    reason: str
+
+
+class Takeover(Model):
+    """A connection has replaced another one with the same client id."""
+
+    time_ms: int
+    old_address: str
+    new_address: str
+
+
+class DroppedMessages(Model):
+    """Messages that an MQTT session was not sent, for one cause."""
+
+    cause: str
+    messages: int
+    last_ms: int
+
+
+class Device(Model):
+    """An MQTT session in detail, with one page of its subscriptions."""
+
+    summary: DeviceSummary
+    subscriptions: list[DeviceSubscription]
+    page: PageInfo
+    connection: DeviceConnection | None
+    will: DeviceWill | None
+    last_disconnect: Disconnect | None
+    takeovers: list[Takeover]
+    dropped: list[DroppedMessages]
+
+
+class EndedSession(Model):
+    """The number of messages that were in the backlog of an MQTT session."""
+
+    backlog_messages: int
+
+
+class RetainedQuery(Model):
+    """Selects one level, such as `site/7/`, or the matches of a filter."""
+
+    prefix: str = ""
+    mqtt_filter: str = ""
+    limit: Count = DEFAULT_LIMIT
+    after: str = ""
+
+
+class RetainedMessage(Model):
+    """A retained message. Its payload is `payload` if that is UTF-8, otherwise `payloadBase64`.
+
+    A list has only the first 200 bytes, and no properties.
+    """
+
+    mqtt_topic: str
+    payload: str | None = None
+    payload_base64: str | None = None
+    payload_bytes: int
+    qos: int
+    expires_ms: int
+    properties: dict[str, str]
+
+
+class RetainedNode(Model):
+    """An MQTT topic. With `hasMoreBelow`, counting the messages below it has stopped early."""
+
+    mqtt_topic: str
+    message: RetainedMessage | None
+    messages_below: int
+    has_more_below: bool
+
+
+class RetainedPage(Model):
+    """One page of retained topics. Only the last page has an empty `nextAfter`."""
+
+    nodes: list[RetainedNode]
+    next_after: str
+    problem: str
+
+
+def _message(found: device_values.RetainedMessage) -> RetainedMessage:
+    try:
+        payload = {"payload": found.payload.decode()}
+    except UnicodeDecodeError:
+        payload = {"payload_base64": b64encode(found.payload).decode()}
+    return RetainedMessage(**asdict(found) | {"payload": None} | payload)
+
+
+async def _list(call: Call) -> DeviceList:
+    query = call.query
+    found = await call.administration.devices.list(
+        query.request(),
+        tenant=query.tenant,
+        namespace=query.namespace,
+        topic=query.topic,
+        state=query.state,
+    )
+    return DeviceList(**asdict(found))
+
+
+async def _get(call: Call) -> Device:
+    devices, page = call.administration.devices, call.query.request()
+    return Device(**asdict(await devices.get(call.path["clientId"], page, topic=call.topic)))
+
+
+async def _disconnect(call: Call) -> None:
+    await call.administration.devices.disconnect(call.path["clientId"], topic=call.topic)
+
+
+async def _end_session(call: Call) -> EndedSession:
+    backlog = await call.administration.devices.end_session(call.path["clientId"], topic=call.topic)
+    return EndedSession(backlog_messages=backlog)
+
+
+async def _list_retained(call: Call) -> RetainedPage:
+    query = call.query
+    found = await call.administration.devices.list_retained(
+        query.prefix,
+        mqtt_filter=query.mqtt_filter,
+        topic=call.topic,
+        limit=query.limit,
+        after=query.after,
+    )
+    nodes = [
+        RetainedNode(**asdict(one) | {"message": one.message and _message(one.message)})
+        for one in found.nodes
+    ]
+    return RetainedPage(nodes=nodes, next_after=found.next_after, problem=found.problem)
+
+
+async def _get_retained(call: Call) -> RetainedMessage:
+    devices = call.administration.devices
+    return _message(await devices.get_retained(call.path["mqttTopic"], topic=call.topic))
+
+
+async def _delete_retained(call: Call) -> None:
+    await call.administration.devices.delete_retained(call.path["mqttTopic"], topic=call.topic)
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/devices",
+        "devices.list",
+        "List MQTT sessions",
+        _list,
+        response=DeviceList,
+        query=DeviceQuery,
+    ),
+    Route(
+        "GET",
+        _SESSION,
+        "devices.get",
+        "Describe an MQTT session",
+        _get,
+        response=Device,
+        query=PageQuery,
+    ),
+    Route(
+        "DELETE",
+        _SESSION,
+        "devices.close",
+        "End an MQTT session, and drop its backlog",
+        _end_session,
+        response=EndedSession,
+    ),
+    Route(
+        "DELETE",
+        f"{_SESSION}/connection",
+        "devices.close",
+        "Disconnect an MQTT client",
+        _disconnect,
+    ),
+    Route(
+        "GET",
+        f"{_TOPIC}/retained",
+        "retained.read",
+        "List or search retained messages",
+        _list_retained,
+        response=RetainedPage,
+        query=RetainedQuery,
+    ),
+    Route(
+        "GET",
+        _RETAINED,
+        "retained.read",
+        "Read a retained message",
+        _get_retained,
+        response=RetainedMessage,
+    ),
+    Route("DELETE", _RETAINED, "retained.delete", "Delete a retained message", _delete_retained),
+)
