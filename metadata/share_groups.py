@@ -5,7 +5,7 @@ A record holds no position, because the group is a subscription of each of its t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -54,19 +54,29 @@ class ShareGroupRepository:
         """Return a group's record, which is empty if none is stored."""
         return (await self._read(tenant, namespace, name))[0]
 
-    def watch(self, tenant: str, namespace: str, name: str, callback: Callable[[], None]) -> Cancel:
-        return self._store.watch(paths.share_group(tenant, namespace, name), callback)
+    async def paths(self, tenant: str, namespace: str) -> Sequence[str]:
+        """Return the paths of a namespace's records, which do not tell the groups' names."""
+        folder = paths.share_groups_of(tenant, namespace)
+        return [f"{folder}/{key}" for key in await child_names(self._store, folder)]
+
+    async def get_at(self, tenant: str, namespace: str, path: str) -> ShareGroupRecord:
+        """Return the record at a path. If none is stored, it is empty and has no name."""
+        try:
+            return _decode(tenant, namespace, (await self._store.get(path)).value)
+        except NotFound:
+            return ShareGroupRecord(tenant, namespace, "")
+
+    def watch_at(self, path: str, callback: Callable[[], None]) -> Cancel:
+        return self._store.watch(path, callback)
 
     async def list(self, tenant: str, namespace: str) -> list[ShareGroupRecord]:
         """Return the records of a namespace, sorted by name."""
-        folder, found = paths.share_groups_of(tenant, namespace), []
-        keys = iter(await child_names(self._store, folder))
+        remaining, found = iter(await self.paths(tenant, namespace)), []
 
         async def read() -> None:
-            for key in keys:
-                with suppress(NotFound):
-                    value = (await self._store.get(f"{folder}/{key}")).value
-                    found.append(_decode(tenant, namespace, value))
+            for path in remaining:
+                if (record := await self.get_at(tenant, namespace, path)).name:
+                    found.append(record)
 
         await all_done(read() for _ in range(CONCURRENT_READS))
         return sorted(found, key=lambda one: one.name)

@@ -145,6 +145,10 @@ RULES: Final[Mapping[str, Need]] = {
     "subscriptions.clear_backlog": Need.CONSUME,
     "subscriptions.expire": Need.CONSUME,
     "subscriptions.peek": Need.CONSUME,
+    "groups.list": Need.ROLE,  # it shows the groups that the role may describe
+    "groups.describe": Need.CONSUME,
+    "groups.reset": Need.CONSUME,
+    "groups.delete": Need.CONSUME,
     "messages.get": Need.CONSUME,
     SEARCH: Need.CONSUME,
     "messages.trace": Need.CONSUME,

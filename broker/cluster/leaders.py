@@ -62,6 +62,10 @@ class Leaders:
             raise TopicNotFound(f"{name.full} does not exist")
         return TopicDescription(name, found.partitions, found.created_ms)
 
+    async def exists(self, name: TopicName) -> bool:
+        """Return whether a topic exists. One that was created a moment ago may be missed."""
+        return (await self._cached(name)).exists
+
     async def creation_times(self, topic: TopicDescription, index: int) -> tuple[int, ...]:
         """Return the times that a valid commit for a partition may have, the best one first.
 

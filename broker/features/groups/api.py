@@ -101,6 +101,8 @@ class Join(NamedTuple):
     gets_id_first: bool = False
     """Whether a new member gets its id in a refusal, so that a lost response leaves no member."""
     can_skip_assignment: bool = False
+    reason: str = ""
+    """Why the client joins, in its own words."""
 
 
 class Joined(NamedTuple):

@@ -14,6 +14,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 
+from broker.features.groups.activity import Cause, Note, ignore
 from broker.features.groups.api import (
     CONSUMER,
     JOINING,
@@ -56,8 +57,10 @@ class AssignedGroup:
         limits: GroupLimits,
         store: Callable[[MemberStored | MemberRemoved], None],
         now_s: float,
+        note: Note = ignore,
     ) -> None:
         self._name = name
+        self._note = note
         self._limits = limits
         self._store = store
         self._members = {one.member_id: one for one in members}
@@ -85,6 +88,9 @@ class AssignedGroup:
     def deadline_s(self) -> float:
         """The monotonic time at which the next session or revocation times out, or infinity."""
         return min([math.inf, *self._session_ends_s.values(), *self._revoke_by_s.values()])
+
+    def has_member(self, member_id: str) -> bool:
+        return member_id in self._members
 
     def describe(self) -> AssignedDescription:
         """Return the members and their target assignments. The state is stable once all match."""
@@ -144,6 +150,7 @@ class AssignedGroup:
             self._target[key] = self._target[before.member_id]
             self._remove(before.member_id)
         if is_new or (member.wanted, member.topics) != (before.wanted, before.topics):
+            self._note(Cause.JOINED if is_new else Cause.SUBSCRIPTION_CHANGED, member, "")
             self._begin_epoch()
         stored, self._members[key] = self._members.get(key), member
         if keeps is not None:
@@ -242,6 +249,7 @@ class AssignedGroup:
             self._members[member.member_id] = paused
             self._store(MemberStored(self._name, paused))
         else:
+            self._note(Cause.LEFT, member, "")
             self._remove(member.member_id)
             self._begin_epoch()
 
@@ -308,17 +316,23 @@ class AssignedGroup:
 
     # --- all members
 
-    def leave(self, caller: Caller, _now_s: float) -> None:
+    def leave(self, caller: Caller, _now_s: float, reason: str = "") -> None:
         """Remove a member, which an operator may name by its instance id. Raises GroupError."""
         if not caller.member_id and (holder := self._holder_of(caller.instance_id)):
             caller = caller._replace(member_id=holder.member_id)
-        self._remove(self._known(caller).member_id)
+        member = self._known(caller)
+        self._note(Cause.LEFT, member, reason)
+        self._remove(member.member_id)
         self._begin_epoch()
 
     def advance(self, now_s: float) -> None:
         """Remove the members whose session has timed out, or that are late to revoke partitions."""
         ends_s = (*self._session_ends_s.items(), *self._revoke_by_s.items())
         for key in dict.fromkeys(key for key, end_s in ends_s if end_s <= now_s):
+            cause = (
+                Cause.SESSION_TIMEOUT if self._session_ends_s[key] <= now_s else Cause.POLL_TIMEOUT
+            )
+            self._note(cause, self._members[key], "")
             self._remove(key)
             self._begin_epoch()
 

@@ -14,11 +14,13 @@ from typing import Any, Final, Protocol, TypeVar
 
 from broker.api.internal_topics import GROUP_TOPICS
 from broker.api.requests import NotServing, TopicDescription
+from broker.features.groups.activity import GroupActivity
 from broker.features.groups.api import (
     CONSUMER,
     JOINING,
     NO_OFFSET,
     AssignedDescription,
+    AssignedMember,
     Beat,
     Caller,
     Commit,
@@ -45,8 +47,10 @@ from broker.features.groups.records import (
     GroupStored,
     MemberRemoved,
     MemberStored,
+    OffsetsCommitted,
 )
 from broker.features.groups.store import GroupStore, committed, pending_offsets
+from broker.features.groups.views import GroupView, view_of
 from broker.settings import GroupLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
@@ -131,6 +135,9 @@ class Coordinator:
         self._next_expiry_s = 0.0
         self._unconfirmed_records = 0
         self._is_closed = False
+        self._views: dict[str, GroupView] = {}
+        """The views of the groups that have not changed since they were last listed."""
+        self.activity = GroupActivity(context.clock, context.limits.consumer_session_timeout_s)
         for name in sorted({*store.groups, *store.members}):
             with self._changing(name, self._group(name)):
                 pass  # starts the sessions of the stored members anew
@@ -190,11 +197,11 @@ class Coordinator:
         with self._changing(name, group):
             group.classic_heartbeat(caller, topics, self._clock.monotonic_s())
 
-    def leave(self, name: str, caller: Caller) -> None:
+    def leave(self, name: str, caller: Caller, reason: str = "") -> None:
         """Remove a member from a group of either kind, and rebalance the group."""
         self._check_request(name)
         with self._changing(name, self._group(name)) as group:
-            group.leave(caller, self._clock.monotonic_s())
+            group.leave(caller, self._clock.monotonic_s(), reason)
 
     # --- groups whose partitions the coordinator assigns
 
@@ -232,7 +239,7 @@ class Coordinator:
         if isinstance(classic := self._group(name), AssignedGroup):
             return classic
         members, now_s = assigned_members(classic.record(), topics), self._clock.monotonic_s()
-        group = AssignedGroup(name, members, self._context.limits, self._store_member, now_s)
+        group = self._assigned(name, members)
         group.check_heartbeat(request)
         if members:
             self._store_member(GroupConverted(name, members))
@@ -260,15 +267,19 @@ class Coordinator:
         if (record := classic_group(name, group.members.values())) is None:
             return group
         self._store_member(replace(record, time_ms=self._clock.wall_ms()))
-        return Group(record, self._context.limits, self._store_group, self._clock.monotonic_s())
+        return self._classic(record)
 
     async def _until_members_stored(self) -> None:
         if self._unconfirmed_records:
             await self._host.write_checkpoint()
 
-    def _assigned(self, name: str) -> AssignedGroup:
-        members, now_s = self._store.members.get(name, {}).values(), self._clock.monotonic_s()
-        return AssignedGroup(name, members, self._context.limits, self._store_member, now_s)
+    def _assigned(self, name: str, members: Iterable[AssignedMember]) -> AssignedGroup:
+        now_s, note = self._clock.monotonic_s(), partial(self.activity.note, name)
+        return AssignedGroup(name, members, self._context.limits, self._store_member, now_s, note)
+
+    def _classic(self, stored: GroupStored) -> Group:
+        now_s, note = self._clock.monotonic_s(), partial(self.activity.note, stored.group)
+        return Group(stored, self._context.limits, self._store_group, now_s, note)
 
     def _store_member(
         self, record: GroupStored | GroupConverted | MemberStored | MemberRemoved
@@ -301,6 +312,13 @@ class Coordinator:
         if name in self._groups:
             self._consuming.add(name)
 
+    def note_user(self, name: str, member_id: str, user: str) -> None:
+        """Note the role that has sent a request in the name of a member."""
+        group = self._groups.get(name)
+        if group and group.has_member(member_id) and self.activity.user(name, member_id) != user:
+            self.activity.set_user(name, member_id, user)
+            self._views.pop(name, None)
+
     def exists(self, name: str) -> bool:
         """Return whether a group has members, a stored generation or commits."""
         return name in self._groups or name in self._store.groups or name in self._store.commits
@@ -310,9 +328,8 @@ class Coordinator:
         if (found := self._groups.get(name)) is not None:
             return found
         if name in self._store.members:
-            return self._assigned(name)
-        stored = self._store.groups.get(name) or GroupStored(name)
-        return Group(stored, self._context.limits, self._store_group, self._clock.monotonic_s())
+            return self._assigned(name, self._store.members[name].values())
+        return self._classic(self._store.groups.get(name) or GroupStored(name))
 
     @contextmanager
     def _changing(self, name: str, group: AnyGroup) -> Iterator[AnyGroup]:
@@ -321,10 +338,12 @@ class Coordinator:
         try:
             yield group
         finally:
+            self._views.pop(name, None)
             if (timer := self._timers.pop(name, None)) is not None:
                 timer.cancel()
             after = self._converted_back(name, group) if isinstance(group, AssignedGroup) else group
             self._groups[name] = after
+            self.activity.keep_members(name, after.has_member)
             if after.is_unused:
                 del self._groups[name]
                 self._consuming.discard(name)
@@ -521,7 +540,39 @@ class Coordinator:
 
     def describe_all(self) -> list[GroupDescription | AssignedDescription]:
         """Describe the groups that have members or are stored, sorted by name."""
-        return [self.describe(name) for name in sorted(self._store.names | {*self._groups})]
+        return [self.describe(name) for name in sorted(self.names)]
+
+    @property
+    def names(self) -> set[str]:
+        """The groups that have members or are stored."""
+        return self._store.names | {*self._groups}
+
+    @property
+    def active(self) -> list[str]:
+        """The groups that have members."""
+        return [*self._groups]
+
+    def view(self, name: str) -> GroupView:
+        """Return a group's state and members. Unlike a request, this lets the topic unload."""
+        if (group := self._groups.get(name)) is None:
+            return GroupView()
+        if name not in self._views:
+            self._views[name] = view_of(group.describe(), self.activity)
+        return self._views[name]
+
+    def commits(self, name: str) -> Mapping[str, Commit]:
+        """Return a group's commits by partition. Unlike with `offsets`, some may not be durable."""
+        return self._store.commits.get(name, {})
+
+    async def reset(self, name: str, commits: Sequence[Commit]) -> None:
+        """Store offsets of a group without members in one record, so all or none apply (K5)."""
+        if self.describe(name).state is not GroupState.EMPTY:
+            raise GroupError(Problem.NOT_EMPTY)
+        self._check_count(name, commits)
+        time_ms = max(self._clock.wall_ms(), self._store.time_ms)
+        stamped = tuple(self._of_client(name, one, time_ms) for one in commits)
+        self._context.on_commit()
+        await done(partial(self._write, [OffsetsCommitted(name, stamped)]))
 
     async def delete(self, name: str) -> None:
         """Durably delete an empty group with its offsets."""
@@ -532,6 +583,7 @@ class Coordinator:
     def _delete(self, name: str, on_done: OnDone = lambda _error: None, as_of_ms: int = 0) -> None:
         deletions = self._deletions(name, self._store.commits.get(name, ()), as_of_ms)
         self._write([*deletions, GroupDeleted(name)], on_done)
+        self.activity.forget(name)
 
     def maintain(self) -> None:
         """Delete the groups that have had no member and no commit for the retention time.

@@ -147,6 +147,18 @@ def group_backlogs(topic: Topic) -> dict[str, int]:
     return {one.name: topic.holds.backlog_messages(one) for one in topic.holds.of_kind(GROUP)}
 
 
+def group_members(topic: Topic) -> dict[str, int]:
+    """Count the members of the groups that a topic coordinates, and leave out the empty ones."""
+    if (groups := topic.features.get(Groups)) is None or (
+        coordinator := groups.coordinator
+    ) is None:
+        return {}
+    counts = {name: len(coordinator.view(name).members) for name in coordinator.active}
+    return {
+        name: count for name, count in (counts | groups.share_members.counts()).items() if count
+    }
+
+
 def unloaded_group_backlogs(state: UnloadedState) -> dict[str, int]:
     """Like `group_backlogs`, for a topic that is not loaded."""
     return {one.name: one.backlog_messages for one in state.holds if one.kind == GROUP.code}

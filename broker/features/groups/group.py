@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
+from broker.features.groups.activity import Cause, Note, ignore
 from broker.features.groups.api import (
     CONSUMER,
     Caller,
@@ -69,8 +70,14 @@ class Group:
     """A group, which continues from its stored generation. Call `advance` at `deadline_s`."""
 
     def __init__(
-        self, stored: GroupStored, limits: GroupLimits, store: Store, now_s: float
+        self,
+        stored: GroupStored,
+        limits: GroupLimits,
+        store: Store,
+        now_s: float,
+        note: Note = ignore,
     ) -> None:
+        self._note = note
         self._name = stored.group
         self._limits = limits
         self._store = store
@@ -101,6 +108,9 @@ class Group:
         """The monotonic time of the next timeout, or infinity if there is none."""
         expiries_s = [*self._pending.values(), *(one.expires_s for one in self._members.values())]
         return min(self._timeout_s, self._delay_s or math.inf, *expiries_s)
+
+    def has_member(self, member_id: str) -> bool:
+        return member_id in self._members
 
     def describe(self) -> GroupDescription:
         """Return the state and the members. The protocol is empty unless the group is stable."""
@@ -133,6 +143,7 @@ class Group:
         member = Member(info._replace(member_id=info.member_id or new_id), now_s, on_joined)
         if before is None:
             self._add(member)
+            self._note(Cause.JOINED, member.info, "")
             if self._state is GroupState.EMPTY or self._delay_s > now_s:
                 self._delay_s = now_s + self._limits.initial_rebalance_delay_s
             self._rebalance(now_s)
@@ -177,7 +188,15 @@ class Group:
         ):
             member.joined(self._joined(member), now_s)  # it has missed the response
         else:
+            if self._topics_of(old) != self._topics_of(new):
+                self._note(Cause.SUBSCRIPTION_CHANGED, member.info, "")
+            elif self._state is not GroupState.PREPARING:
+                self._note(Cause.REJOINED, member.info, request.reason)
             self._rebalance(now_s)
+
+    def _topics_of(self, member: MemberInfo) -> set[str] | None:
+        metadata = next(iter(member.protocols.values()), b"")
+        return topics_in(metadata) if self._protocol_type == CONSUMER else None
 
     def _keeps_assignment(self, old: MemberInfo, request: Join) -> bool:
         """Compare only the topics, because a restart changes other parts of the metadata."""
@@ -232,6 +251,7 @@ class Group:
             return
         for one in absent:
             if not one.info.instance_id:  # a static member stays until its session ends
+                self._note(Cause.POLL_TIMEOUT, one.info, "")
                 self._remove(one, Problem.UNKNOWN_MEMBER, now_s)
         present = [key for key, one in self._members.items() if one.on_joined is not None]
         self._delay_s = 0.0
@@ -310,14 +330,16 @@ class Group:
         if self._state is GroupState.COMPLETING:
             raise GroupError(Problem.REBALANCING)
 
-    def leave(self, caller: Caller, now_s: float) -> None:
+    def leave(self, caller: Caller, now_s: float, reason: str = "") -> None:
         """Remove a member, which an operator may name by its instance id. Raises GroupError."""
         if self._pending.pop(caller.member_id, None) is not None:
             self.advance(now_s)
             return
         if not caller.member_id and caller.instance_id:
             caller = caller._replace(member_id=self._instances.get(caller.instance_id, ""))
-        self._remove(self._member(caller), Problem.UNKNOWN_MEMBER, now_s)
+        member = self._member(caller)
+        self._note(Cause.LEFT, member.info, reason)
+        self._remove(member, Problem.UNKNOWN_MEMBER, now_s)
         self._rebalance(now_s)
 
     def dissolve(self, now_s: float) -> None:
@@ -339,6 +361,8 @@ class Group:
             if one.expires_s <= now_s or (is_late and one.must_sync)
         ]
         for one in gone:
+            is_silent = one.expires_s <= now_s
+            self._note(Cause.SESSION_TIMEOUT if is_silent else Cause.POLL_TIMEOUT, one.info, "")
             self._remove(one, Problem.UNKNOWN_MEMBER, now_s)
         if gone or is_preparing:
             self._rebalance(now_s)

@@ -27,6 +27,7 @@ class ShareMember(NamedTuple):
     topics: Mapping[bytes, SubscribedTopic] = {}
     """The wanted topics that exist, by id. They are the member's assignment."""
     previous_epoch: int = JOINING
+    user: str = ""
 
 
 @dataclass(slots=True)
@@ -51,7 +52,11 @@ class ShareMembers:
         self._groups: dict[str, ShareGroup] = {}
 
     def __bool__(self) -> bool:
-        return any(self.group(name).members for name in [*self._groups])
+        return any(self.counts().values())
+
+    def counts(self) -> dict[str, int]:
+        """Count the live members of each group that had some."""
+        return {name: len(self.group(name).members) for name in [*self._groups]}
 
     def group(self, name: str) -> ShareGroup:
         """Return a group with its live members, which may be none."""

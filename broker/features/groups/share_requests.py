@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -19,11 +20,19 @@ from broker.features.groups.share_members import ShareMembers
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.subscription_name import check_name
 from broker.topic.topic import Topic
+from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, NotSupported, TopicNotFound
 from magnetar.topic import TopicName
+from metadata import paths
 from metadata.brokers import BrokerRegistration
 from metadata.levels import SHARE_GROUPS
-from metadata.share_groups import Change, ShareGroupRecord, ShareGroupRepository
+from metadata.share_groups import (
+    CONCURRENT_READS,
+    NO_TOPIC,
+    Change,
+    ShareGroupRecord,
+    ShareGroupRepository,
+)
 from metadata.store import MetadataStore
 from tenants.acl_index import ALTER_CONFIGS, DESCRIBE
 from tenants.record_cache import RecordCache
@@ -85,10 +94,27 @@ class ShareRequests:
     ) -> ShareGroupRecord:
         """Return a group's record. A stale one may miss a change that was made a moment ago."""
         key = namespace.tenant, namespace.namespace, group
-        read = partial(self._records.get, *key)
         if may_be_stale:
-            return await self._cache.get("/".join(key), read, partial(self._records.watch, *key))
-        return await read()
+            found = await self._cached(namespace, paths.share_group(*key))
+            return found if found.name else replace(found, name=group)
+        return await self._records.get(*key)
+
+    async def _cached(self, namespace: Resource, path: str) -> ShareGroupRecord:
+        read = partial(self._records.get_at, namespace.tenant, namespace.namespace, path)
+        return await self._cache.get(path, read, partial(self._records.watch_at, path))
+
+    async def existing(self, namespace: Resource) -> list[ShareGroupRecord]:
+        """Return the records of a namespace's share groups. They may be stale."""
+        remaining = iter(await self._records.paths(namespace.tenant, namespace.namespace))
+        found = []
+
+        async def read() -> None:
+            for path in remaining:
+                if (record := await self._cached(namespace, path)).exists:
+                    found.append(record)
+
+        await all_done(read() for _ in range(CONCURRENT_READS))
+        return found
 
     async def change(self, namespace: Resource, group: str, change: Change) -> ShareGroupRecord:
         """Change a group's record, and return it. Raises TopicNotFound without the namespace."""
@@ -97,7 +123,19 @@ class ShareRequests:
         try:
             return await self._records.change(*key, change)
         finally:
-            self._cache.invalidate("/".join(key))
+            self._cache.invalidate(paths.share_group(*key))
+
+    async def change_topics(
+        self, namespace: Resource, group: str, added: Mapping[str, int], removed: Collection[str]
+    ) -> None:
+        """Change the topics in a group's record. `added` has the creation time of each."""
+
+        def change(record: ShareGroupRecord) -> ShareGroupRecord:
+            kept = {name: one for name, one in record.topics.items() if name not in removed}
+            kept |= {x: one for x, one in added.items() if one != NO_TOPIC or x not in kept}
+            return replace(record, exists=record.exists or bool(added), topics=kept)
+
+        await self.change(namespace, group, change)
 
     async def with_configs(self, namespace: Resource) -> list[str]:
         """Return the names of the groups that have configs of their own."""

@@ -7,7 +7,12 @@ from collections.abc import Callable, Iterable, Mapping, Sized
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar, cast
 
-from broker.features.groups.feature import GROUP, group_backlogs, unloaded_group_backlogs
+from broker.features.groups.feature import (
+    GROUP,
+    group_backlogs,
+    group_members,
+    unloaded_group_backlogs,
+)
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MetricLimits
 from broker.topic.meters import Meters
@@ -28,6 +33,7 @@ BY_PEER: Final = "{namespace,topic,peer}"
 BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
 
 _GROUP_BACKLOG: Final = "group_backlog_messages"
+_GROUP_MEMBERS: Final = "group_members"
 _UNATTENDED: Final = "topic_backlog_without_consumers_messages"
 _OF_KIND: Final = "backlog_messages"
 _UNATTENDED_OF_KIND: Final = "backlog_without_consumers_messages"
@@ -215,7 +221,10 @@ TOPIC_METRICS: Final = MetricTable(
         },
         "By consumer group": {
             _GROUP_BACKLOG + "{namespace,topic,group}": "Messages after the committed offset of a"
-            " Kafka consumer group."
+            " Kafka consumer group.",
+            _GROUP_MEMBERS
+            + "{namespace,group}": "Members of a Kafka consumer group or share group,"
+            " at its coordinator. A group without members has no series.",
         },
         "By peer": {
             **{name + BY_PEER: one.text for name, one in _PEER.items()},
@@ -236,8 +245,14 @@ class TopicSnapshot:
         self.series: dict[Labels, Series] = {}
         named: list[Subscription] = []
         groups: list[tuple[int, Labels]] = []
+        members: list[tuple[int, Labels]] = []
         for topic in topics:
             meters = topic.meters
+            if meters.namespace:
+                members += [
+                    (count, (meters.namespace, name))
+                    for name, count in group_members(topic).items()
+                ]
             labels = meters.namespace, meters.topic
             self.series.setdefault(labels, Series(meters, [])).topics.append(topic)
             if meters.topic:
@@ -255,6 +270,9 @@ class TopicSnapshot:
         for key, series in self.series.items():
             for topic in series.topics:
                 self._add_kinds(key, topic.holds.backlogs())
+        self.values[_GROUP_MEMBERS] = {
+            labels: count for count, labels in heapq.nlargest(max_subscriptions, members)
+        }
         self._linked: list[Labels] = []
         self.values |= self._replication()
 

@@ -46,6 +46,7 @@ class Consumers:
             before = coordinator.wanted_by(request.group, request.member_id)
             heartbeat = await self._translated(request, before)
             beat = await coordinator.beat(request.group, heartbeat, partial(find_topics, client))
+            coordinator.note_user(request.group, beat.member_id, client.principal.role)
         except FAILURES as error:
             return wire.ConsumerGroupHeartbeatResponse(0, *described(error, GROUPS))
         interval_ms = int(client.broker.settings.groups.consumer_heartbeat_interval_s * 1000)

@@ -18,6 +18,7 @@ from broker.features.groups.api import (
     SubscribedTopic,
     Topics,
 )
+from broker.features.groups.views import CLASSIC
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, FINDING, GROUPS, Code, code_of
 from broker.protocols.kafka.messages import groups as wire
@@ -26,7 +27,6 @@ from broker.protocols.kafka.share_groups import ShareGroups
 from magnetar.errors import InvalidTopicName, TopicNotFound
 from tenants.acl_index import DELETE, DESCRIBE
 
-CLASSIC: Final = "classic"
 ID_FIRST_VERSION: Final = 4
 SKIP_ASSIGNMENT_VERSION: Final = 9
 
@@ -70,10 +70,12 @@ class Groups:
             request.protocol_type,
             gets_id_first=header.version >= ID_FIRST_VERSION,
             can_skip_assignment=header.version >= SKIP_ASSIGNMENT_VERSION,
+            reason=request.reason or "",
         )
         try:
             coordinator = await client.coordinator(request.group)
             joined = await coordinator.join(request.group, join, self._permitted_topics)
+            coordinator.note_user(request.group, joined.member_id, client.principal.role)
         except FAILURES as error:
             new_id = error.member_id if isinstance(error, GroupError) else ""
             return wire.JoinGroupResponse(
@@ -118,6 +120,7 @@ class Groups:
         try:
             coordinator = await self._client.coordinator(request.group)
             await coordinator.heartbeat(request.group, caller, self._permitted_topics)
+            coordinator.note_user(request.group, caller.member_id, self._client.principal.role)
         except FAILURES as error:
             return wire.HeartbeatResponse(error=code_of(error, GROUPS))
         return wire.HeartbeatResponse()
@@ -128,9 +131,10 @@ class Groups:
             coordinator = await self._client.coordinator(request.group)
             if self._client.header.version < 3:
                 coordinator.leave(request.group, Caller(request.member_id))
-            for one in results:
+            for one, leaving in zip(results, request.members, strict=True):
+                caller = Caller(one.member_id, one.instance_id or "")
                 try:
-                    coordinator.leave(request.group, Caller(one.member_id, one.instance_id or ""))
+                    coordinator.leave(request.group, caller, leaving.reason or "")
                 except GroupError as error:
                     one.error = code_of(error, GROUPS)
         except FAILURES as error:

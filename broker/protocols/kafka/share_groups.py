@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import CONSUME
@@ -18,6 +17,7 @@ from broker.features.groups.api import (
     SubscribedTopic,
 )
 from broker.features.groups.share_members import ShareMember, ShareMembers
+from broker.features.groups.views import SHARE
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, Code, described
 from broker.protocols.kafka.messages import consumers
@@ -25,11 +25,10 @@ from broker.protocols.kafka.messages import shares as wire
 from broker.protocols.kafka.messages.groups import ListedGroup
 from broker.protocols.kafka.rights import authorized_operations
 from broker.protocols.kafka.share_configs import HEARTBEAT_INTERVAL, SESSION_TIMEOUT, configs_of
-from broker.protocols.kafka.share_subscriptions import MAX_TOPICS, subscribe, unsubscribe
+from broker.protocols.kafka.share_subscriptions import MAX_TOPICS, share_administration, subscribe
 from magnetar.errors import InvalidTopicName
 from tenants.acl_index import DELETE, DESCRIBE
 
-SHARE: Final = "share"
 ASSIGNOR: Final = "simple"
 MAX_MEMBER_ID_CHARACTERS: Final = 36
 MAX_TEXT_CHARACTERS: Final = 255
@@ -98,6 +97,7 @@ class ShareGroups:
                 client.topic_id(x): SubscribedTopic(name, len(x.indexes))
                 for name, x in topics.items()
             },
+            user=client.principal.role,
         )
         configs = configs_of(client, record)
         epoch, must_tell = members.heartbeat(group, member, configs.number(SESSION_TIMEOUT) / 1000)
@@ -164,13 +164,8 @@ class ShareGroups:
             if members.group(group).members:
                 raise GroupError(Problem.NOT_EMPTY)
             with client.audited(f"delete share group {group!r:.300}"):
-                record = await self._shares.record(client.namespace, group)
-                await unsubscribe(client, group, record.topics)
-                record = await self._shares.change(
-                    client.namespace, group, lambda one: replace(one, exists=bool(one.topics))
-                )
-                if record.exists:  # a member has joined meanwhile
-                    raise GroupError(Problem.NOT_EMPTY)
+                async with share_administration(client) as shares:
+                    await shares.delete(client.namespace, group)
         except FAILURES as error:
             return described(error, SHARE_GROUPS)[0]
         return Code.NONE

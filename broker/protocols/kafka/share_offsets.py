@@ -14,10 +14,9 @@ from broker.protocols.kafka.codec import NO_UUID
 from broker.protocols.kafka.errors import FAILURES, SHARE_GROUPS, Code, described
 from broker.protocols.kafka.messages import shares as wire
 from broker.protocols.kafka.share_subscriptions import (
-    check_unused,
     create_subscription,
+    share_administration,
     subscribe,
-    unsubscribe,
 )
 from metadata.share_groups import ShareGroupRecord
 from tenants.acl_index import DELETE, DESCRIBE, READ
@@ -89,8 +88,8 @@ class ShareOffsets:
                 raise Refusal(Code.INVALID_REQUEST, "a start offset is negative; use 0 or more")
             topics, refused = await self._readable(group, {name for name, _ in given})
             used = {x: topics[x] for x, at in given if x in topics and at in topics[x].indexes}
-            for one in used.values():
-                await check_unused(client, group, one.name)
+            async with share_administration(client) as shares:
+                await shares.check_unused(client.namespace, group, used)
             with client.audited(f"change the offsets of share group {group!r:.300}"):
                 if used:
                     await subscribe(client, record, used, used)
@@ -128,7 +127,8 @@ class ShareOffsets:
             topics = await client.existing(one for one in names if one not in refused)
             used = {x for x, one in topics.items() if record.topics.get(x) == one.created_ms}
             with client.audited(f"delete offsets of share group {group!r:.300}"):
-                await unsubscribe(client, group, sorted(used))
+                async with share_administration(client) as shares:
+                    await shares.unsubscribe(client.namespace, group, sorted(used))
         except FAILURES as error:
             return wire.DeleteOffsetsResponse(0, *described(error, SHARE_GROUPS))
         results = [

@@ -1,9 +1,9 @@
-"""Creates and deletes the subscriptions of a share group, and keeps its record up to date."""
+"""Creates the subscriptions of a share group, and keeps its record up to date."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -13,10 +13,10 @@ from broker.api.requests import SYSTEM, InitialPosition, TopicDescription
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.share_configs import configs_of
-from broker.service.administration.local_subscriptions import has_consumers
+from broker.service.administration.groups.shares import ShareAdministration
 from broker.service.administration.requests import AdministrationApi
 from magnetar import enums
-from magnetar.errors import ResourceExists, SubscriptionNotFound, TopicNotFound
+from magnetar.errors import ResourceExists
 from magnetar.topic import TopicName
 from metadata.share_groups import NO_TOPIC, ShareGroupRecord
 
@@ -53,7 +53,7 @@ async def subscribe(
     await shares.change(client.namespace, group, lambda stored: replace(stored, exists=True))
     for name in sorted(changes.keys() & topics.keys()):
         await create_subscription(client, record, topics[name])
-    await _change_topics(client, group, changes, gone)
+    await shares.change_topics(client.namespace, group, changes, gone)
 
 
 async def create_subscription(
@@ -91,34 +91,12 @@ async def _changes(
     }
 
 
-async def unsubscribe(client: Client, group: str, names: Collection[str]) -> None:
-    """Delete a group's subscriptions of topics. Raises ResourceInUse if one has consumers."""
-    for topic in map(client.name_of, names):
-        await check_unused(client, group, topic)
-    for topic in map(client.name_of, names):
-        async with _administration(client, "subscriptions.delete", topic) as api:
-            with suppress(SubscriptionNotFound, TopicNotFound):
-                await api.topics.subscriptions.delete(topic.full, group)
-    await _change_topics(client, group, {}, names)
-
-
-async def check_unused(client: Client, group: str, topic: TopicName) -> None:
-    """Raise ResourceInUse if a group's subscription has consumers, of any protocol."""
-    async with _administration(client, "subscriptions.stats", topic) as api:
-        with suppress(SubscriptionNotFound, TopicNotFound):
-            if consumers := (await api.topics.subscriptions.stats(topic.full, group)).consumers:
-                raise has_consumers(topic.full, group, len(consumers))
-
-
-async def _change_topics(
-    client: Client, group: str, added: Mapping[str, int], removed: Collection[str]
-) -> None:
-    def change(record: ShareGroupRecord) -> ShareGroupRecord:
-        kept = {name: one for name, one in record.topics.items() if name not in removed}
-        kept |= {x: one for x, one in added.items() if one != NO_TOPIC or x not in kept}
-        return replace(record, exists=record.exists or bool(added), topics=kept)
-
-    await client.broker.shares.change(client.namespace, group, change)
+@asynccontextmanager
+async def share_administration(client: Client) -> AsyncIterator[ShareAdministration]:
+    """Yield the operations on share groups, for a request that was authorized by Kafka's rules."""
+    request = client.context.administration.request
+    async with request(SYSTEM, "groups.delete", client.namespace, audit=None) as api:
+        yield api.groups.shares
 
 
 def _administration(

@@ -28,6 +28,7 @@ Modules, in reading order:
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
+- `groups`: Kafka's consumer groups and share groups
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
 - `queue_view`: the figures of queues and their consumers, from all brokers
 - `definitions`: imports and exports RabbitMQ's definitions

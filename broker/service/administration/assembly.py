@@ -29,6 +29,9 @@ from broker.service.administration.devices import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
+from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.groups.routed import RoutedGroups
+from broker.service.administration.groups.shares import ShareAdministration
 from broker.service.administration.half_messages import RoutedHalfMessages
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
@@ -95,7 +98,8 @@ def administration_of(
     operations = PartitionedOperations(broker, store, routing)
     subscribing = Subscribing(operations, broker.topic_subscriptions)
     resizing = Resizing(broker, store, routing, operations, subscribing)
-    topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing)
+    groups = GroupListing(broker, routing)
+    topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing, groups)
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
 
@@ -170,11 +174,15 @@ def administration_of(
         search,
         RoutedTrace(routing, catalog, search, clock),
         cluster,
-        Diagnosis(broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store), limits),
+        Diagnosis(
+            broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store), limits, groups
+        ),
         broker.schemas,
         broker.subjects,
         broker.offset_mirror,
         broker.shares,
+        RoutedGroups(broker, routing, ShareAdministration(broker.shares, topics.subscriptions)),
+        groups,
         broker.transaction_router,
         exchanges,
         QueueView(broker.exchanges, routing),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final, NamedTuple
 
 from broker.service.administration.routing import Owner, Routing, Silent
@@ -51,6 +52,11 @@ class ClusterView:
             lambda broker, _name: broker.inspection.usage(prefix)
         )
         topics = whole_topics(row for report in reports for row in report.topics)
+        members = Counter[str]()
+        for report in reports:
+            members.update(report.group_members)
+        if members:
+            topics = [one._replace(consumers=one.consumers + members[one.name]) for one in topics]
         return ClusterUsage(topics, silent.brokers, all(one.complete for one in reports))
 
     async def history(self) -> ClusterHistory:

@@ -9,6 +9,7 @@ from typing import Final
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
 from broker.service.administration.cluster_view import ClusterUsage, ClusterView
+from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.local_inspection import MAX_SUSPECTS
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
@@ -16,7 +17,7 @@ from broker.service.administration.routed import RoutedTopics
 from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
-from broker.service.doctor import server_rules, topic_rules
+from broker.service.doctor import group_rules, server_rules, topic_rules
 from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
@@ -45,7 +46,9 @@ class Diagnosis:
         cluster: ClusterView,
         outdated: OutdatedConfigs,
         limits: AdministeredLimits,
+        groups: GroupListing,
     ) -> None:
+        self._groups = groups
         self._limits = limits
         self._broker = broker
         self._routing = routing
@@ -82,11 +85,13 @@ class Diagnosis:
         found += (one for report in reports for one in report.findings)
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
+            if any(one.groups for one in suspects):
+                suspects = [*await self._groups.with_members(suspects)]
             is_partial = bool(silent.brokers) or any(
                 len(one.topics) >= MAX_SUSPECTS for one in reports
             )
             found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
-        found = worst_first(found)
+        found = worst_first(group_rules.without_effects(found))
         found = _without_explained(found, [x for report in reports for x in report.findings])
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from broker.service.administration.groups.values import GroupInspection
 from broker.service.administration.search.values import (
     PartitionMatches,
     SearchPosition,
@@ -23,6 +25,8 @@ class UsageReport(NamedTuple):
     topics: list[TopicUsage]
     complete: bool
     """False while the broker is still reading the records of its share of the topics."""
+    group_members: Mapping[str, int] = {}
+    """The members of the consumer groups that the broker coordinates, by topic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +60,9 @@ class Symptoms:
 
 class Inspection(Protocol):
     """What one broker can tell. A list holds only the topics whose stats the caller may see."""
+
+    @property
+    def groups(self) -> GroupInspection: ...
 
     async def search(
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int

@@ -15,6 +15,7 @@ from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from broker.service.administration.local_devices import LocalDevices
@@ -68,6 +69,7 @@ class LocalInspection:
         self._clock = clock
         self._pace = SearchPace(clock, broker.settings.limits.administration.search_share)
         self._trace = LocalTrace(broker, store)
+        self.groups = LocalGroups(broker)
 
     async def search(
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
@@ -101,7 +103,8 @@ class LocalInspection:
         loaded = _visible(broker.registry.all(), prefix, broker.access)
         rows = [usage_of_listed(one) async for one in listed]
         rows += [usage_of_loaded(one, me, now_s) async for one in loaded if not one.closing]
-        return UsageReport(rows, broker.inventory.complete)
+        members = await self.groups.members_by_topic(prefix)
+        return UsageReport(rows, broker.inventory.complete, members)
 
     async def symptoms(self, topic: str) -> Symptoms:
         broker, refusals = self._broker, await self._refusals(topic)
@@ -138,6 +141,7 @@ class LocalInspection:
         """
         found: list[Finding] = []
         found += await LocalDevices(self._broker).findings(topic, MAX_SUSPECTS)
+        found += await self.groups.findings(topic, MAX_SUSPECTS)
         return found
 
     async def _stats(self, topic: Suspect) -> TopicStats:

@@ -28,6 +28,8 @@ from broker.service.administration.devices import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.exchanges import ExchangeAdministration
 from broker.service.administration.failover import Failover
+from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.groups.routed import RoutedGroups
 from broker.service.administration.half_messages import RoutedHalfMessages
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
@@ -93,6 +95,8 @@ class AdministrationApi:
     subjects: SubjectContext
     offset_mirror: OffsetMirror
     shares: ShareRequests
+    groups: RoutedGroups
+    group_listing: GroupListing
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
     queue_view: QueueView

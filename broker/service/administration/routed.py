@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from broker.service.administration.catalog import AdministeredCatalog
+from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.listing import joined, topic_filter
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.operation_values import Proposal
@@ -36,8 +37,9 @@ class RoutedAdministration:
         operations: PartitionedOperations,
         subscribing: Subscribing,
         resizing: Resizing,
+        groups: GroupListing,
     ) -> None:
-        self.topics = RoutedTopics(catalog, routing, operations, subscribing, resizing)
+        self.topics = RoutedTopics(catalog, routing, operations, subscribing, resizing, groups)
         self.subscriptions = RoutedSubscriptions(routing, operations, subscribing)
         self.messages = RoutedMessages(routing)
         self.schedule = RoutedSchedule(routing, catalog)
@@ -53,8 +55,10 @@ class RoutedTopics:
         operations: PartitionedOperations,
         subscribing: Subscribing,
         resizing: Resizing,
+        groups: GroupListing,
     ) -> None:
         self._catalog = catalog
+        self._groups = groups
         self.resizing = resizing
         self._operations = operations
         self._subscribing = subscribing
@@ -79,7 +83,7 @@ class RoutedTopics:
             if (whole := await self._operations.topic(topic)) is not None:
                 await self._subscribing.before_growth(whole)
             else:
-                _refuse_growth_during_upgrade(await self.stats(topic))
+                _refuse_growth_during_upgrade(await self._stats_of_owners(topic))
         return await self._catalog.grow(topic, partitions)
 
     async def resize(self, topic: str, partitions: int) -> TopicInfo:
@@ -124,6 +128,10 @@ class RoutedTopics:
         return await self._catalog.get(topic)
 
     async def stats(self, topic: str) -> TopicStats:
+        """Return the statistics of all partitions, with the members of consumer groups."""
+        return (await self._groups.with_members([await self._stats_of_owners(topic)]))[0]
+
+    async def _stats_of_owners(self, topic: str) -> TopicStats:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.stats(name), lambda name: TopicStats(name)
         )
@@ -139,7 +147,7 @@ class RoutedTopics:
             await self._operations.run(whole, Proposal(OperationKind.TERMINATE))
             return await RoutedMessages(self._routing).last_ids(topic)
         if len(await self._routing.names(topic)) > 1:
-            stats = await self.stats(topic)
+            stats = await self._stats_of_owners(topic)
             if stats.scheduled_messages:
                 raise delayed_messages_error(
                     stats.topic, stats.scheduled_messages, "terminate it after that"
@@ -196,7 +204,7 @@ class RoutedTopics:
             )
             return
         if not force:
-            _refuse_if_used(await self.stats(topic))
+            _refuse_if_used(await self._stats_of_owners(topic))
         # After this, no partition can be created, and the deletion is always finished.
         await self._catalog.close_partitions(name)
         await self._end_partitions(name)

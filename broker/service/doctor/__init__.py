@@ -9,5 +9,6 @@ statistics.
 - `topic_rules`: why producers wait, and why space is not freed
 - `subscription_rules`: why consumers get no messages
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
+- `group_rules`: why Kafka's consumer groups are behind
 - `hold_rules`: clients and features that hold messages too long
 """

@@ -50,6 +50,7 @@ class Code(StrEnum):
     RATE_LIMITED = auto()
     MESSAGES_FAILING = auto()
     CONSUMERS_SLOW = auto()
+    GROUP_REBALANCING = auto()
     GROUP_LAGS = auto()
     MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()

@@ -11,6 +11,7 @@ from typing import Final
 
 from broker.features.groups.feature import GROUP
 from broker.features.mqtt.feature import MQTT_SESSION
+from broker.service.doctor import group_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
@@ -56,16 +57,7 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
         if hold.kind == MQTT_SESSION.code:
             yield _of_mqtt_session(stats.topic, hold)
         elif hold.kind == GROUP.code:
-            yield Finding(
-                WARNING,
-                Code.GROUP_LAGS,
-                f"consumer group {hold.name!r} of {name} is {messages} and {age} behind",
-                "the topic keeps them until the group has committed them"
-                if hold.keeps_messages
-                else "retention may delete them before the group has read them",
-                "start or add its consumers; or, if nobody needs these messages, delete the group",
-                show,
-            )
+            yield from filter(None, [group_rules.of_hold(stats, hold, now_ms)])
         elif hold.kind == TRANSACTION.code:
             yield Finding(
                 WARNING,

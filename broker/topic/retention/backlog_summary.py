@@ -17,6 +17,7 @@ from broker.topic.retention.holds import (
     Hold,
     Holds,
 )
+from broker.topic.state.subscription_name import MAX_NAME_BYTES
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import MagnetarError
@@ -124,3 +125,10 @@ class BacklogSummary:
             if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
         )
         return sorted(found, key=lambda one: -one.messages)
+
+
+def may_omit_backlogs(state: UnloadedState) -> bool:
+    """Return whether `unloaded_state` may have left the smallest backlogs out of its lists."""
+    names = (*(one.subscription for one in state.backlogs), *(one.name for one in state.holds))
+    size_bytes = sum(len(one.encode()) + BACKLOG_BYTES for one in names)
+    return size_bytes + MAX_NAME_BYTES + BACKLOG_BYTES > STORED_BYTES

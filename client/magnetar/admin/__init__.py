@@ -17,6 +17,7 @@ Modules:
 - `devices`, `device_values`: MQTT sessions and retained messages.
 - `topics`: topics.
 - `subscriptions`: subscriptions and their backlogs.
+- `groups`, `group_values`: Kafka's consumer groups and share groups.
 - `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
 - `schemas`: the schemas of topics.

@@ -10,6 +10,7 @@ from magnetar.admin.codec import read
 from magnetar.admin.connections import Connections
 from magnetar.admin.devices import Devices
 from magnetar.admin.exchanges import Exchanges
+from magnetar.admin.groups import Groups
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.ledgers import Ledgers
 from magnetar.admin.messages import Messages
@@ -50,6 +51,7 @@ class Admin:
         policies: The policies of the cluster, namespaces and topics.
         topics: Topics.
         subscriptions: Subscriptions and their backlogs.
+        groups: Kafka's consumer groups and share groups.
         messages: Lookup, search and trace of messages.
         schedule: Delayed messages.
         schemas: The schemas of topics.
@@ -74,6 +76,7 @@ class Admin:
         self.policies = Policies(transport)
         self.topics = Topics(transport)
         self.subscriptions = Subscriptions(transport)
+        self.groups = Groups(transport)
         self.messages = Messages(transport)
         self.schedule = Schedule(transport)
         self.schemas = Schemas(transport)

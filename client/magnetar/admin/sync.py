@@ -15,6 +15,7 @@ from magnetar.admin.clusters import Clusters as AsyncClusters
 from magnetar.admin.connections import Connections as AsyncConnections
 from magnetar.admin.devices import Devices as AsyncDevices
 from magnetar.admin.exchanges import Exchanges as AsyncExchanges
+from magnetar.admin.groups import Groups as AsyncGroups
 from magnetar.admin.ledgers import Ledgers as AsyncLedgers
 from magnetar.admin.messages import Messages as AsyncMessages
 from magnetar.admin.permissions import Permissions as AsyncPermissions
@@ -208,6 +209,16 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
     peek = _blocking(AsyncSubscriptions.peek)
 
 
+class Groups(_Blocking[AsyncGroups]):
+    """The blocking version of `magnetar.admin.groups.Groups`."""
+
+    list = _blocking(AsyncGroups.list)
+    describe = _blocking(AsyncGroups.describe)
+    preview_reset = _blocking(AsyncGroups.preview_reset)
+    reset = _blocking(AsyncGroups.reset)
+    delete = _blocking(AsyncGroups.delete)
+
+
 class Messages(_Blocking[AsyncMessages]):
     """The blocking version of `magnetar.admin.messages.Messages`."""
 
@@ -309,6 +320,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.policies = Policies(admin.policies, run)
         self.topics = Topics(admin.topics, run)
         self.subscriptions = Subscriptions(admin.subscriptions, run)
+        self.groups = Groups(admin.groups, run)
         self.messages = Messages(admin.messages, run)
         self.schedule = Schedule(admin.schedule, run)
         self.schemas = Schemas(admin.schemas, run)

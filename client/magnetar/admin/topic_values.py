@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Self
 
+from magnetar.admin.group_values import Rebalance
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
@@ -414,17 +415,46 @@ class MqttStats:
 
 
 @dataclass(frozen=True, slots=True)
+class GroupMemberStats:
+    """A member of a Kafka consumer group that subscribes to the topic.
+
+    Attributes:
+        name: The id that the group knows it by.
+        client_id: Its `client.id`.
+        address: The host that it has connected from.
+        partitions: Its partitions of the topic. A topic without partitions counts as partition 0.
+    """
+
+    name: str
+    client_id: str = ""
+    address: str = ""
+    partitions: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class GroupStats:
-    """The lag of a Kafka consumer group, as of its commits of about a second ago.
+    """A Kafka consumer group that subscribes to the topic, or has committed offsets in it.
+
+    Its backlog is that of its commits of about a second ago. Within `TopicStats.partitions`, a
+    group has only its name and its backlog.
 
     Attributes:
         name: The group's name.
         backlog_messages: The number of messages after its offsets, in the partitions for which it
             has committed one.
+        state: `"stable"`, `"rebalancing"`, `"empty"` without members, or empty text if its
+            coordinator has not responded.
+        members: Its members that subscribe to the topic.
+        committed_ms: When it last committed in the topic, or 0 if that is unknown.
+        rebalances: If it keeps rebalancing, the departures of members that show it, newest first.
     """
 
     name: str
     backlog_messages: int = 0
+    state: str = ""
+    members: tuple[GroupMemberStats, ...] = ()
+    committed_ms: int = 0
+    rebalances: tuple[Rebalance, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -694,6 +694,51 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.ListGroups = channel.unary_unary(
+                '/magnetar.v1.Admin/ListGroups',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsReply.FromString,
+                _registered_method=True)
+        self.DescribeGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/DescribeGroup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.FromString,
+                _registered_method=True)
+        self.PreviewGroupReset = channel.unary_unary(
+                '/magnetar.v1.Admin/PreviewGroupReset',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetReply.FromString,
+                _registered_method=True)
+        self.ResetGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/ResetGroup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ResetGroupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.DeleteGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/DeleteGroup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.ListCoordinatedGroups = channel.unary_unary(
+                '/magnetar.v1.Admin/ListCoordinatedGroups',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsReply.FromString,
+                _registered_method=True)
+        self.ListGroupLags = channel.unary_unary(
+                '/magnetar.v1.Admin/ListGroupLags',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupLagsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupLagsReply.FromString,
+                _registered_method=True)
+        self.ListTopicGroups = channel.unary_unary(
+                '/magnetar.v1.Admin/ListTopicGroups',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsReply.FromString,
+                _registered_method=True)
+        self.LocateGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/LocateGroup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.LocateGroupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.LocateGroupReply.FromString,
+                _registered_method=True)
         self.MirrorOffsets = channel.unary_unary(
                 '/magnetar.v1.Admin/MirrorOffsets',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.MirrorOffsetsRequest.SerializeToString,
@@ -1580,6 +1625,63 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListGroups(self, request, context):
+        """Lists Kafka's consumer groups and share groups, without loading a topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeGroup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PreviewGroupReset(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResetGroup(self, request, context):
+        """Applies a preview, unless the group has members or has changed since.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteGroup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListCoordinatedGroups(self, request, context):
+        """Between brokers. What one broker's coordinators and partitions know about groups.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListGroupLags(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTopicGroups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LocateGroup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def MirrorOffsets(self, request, context):
         """Between brokers. A coordinator copies committed offsets to the leader of their partitions.
         """
@@ -2288,6 +2390,51 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TakeOverTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListGroups,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsReply.SerializeToString,
+            ),
+            'DescribeGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeGroup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.SerializeToString,
+            ),
+            'PreviewGroupReset': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreviewGroupReset,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetReply.SerializeToString,
+            ),
+            'ResetGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResetGroup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ResetGroupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'DeleteGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteGroup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListCoordinatedGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListCoordinatedGroups,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsReply.SerializeToString,
+            ),
+            'ListGroupLags': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListGroupLags,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupLagsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupLagsReply.SerializeToString,
+            ),
+            'ListTopicGroups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTopicGroups,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsReply.SerializeToString,
+            ),
+            'LocateGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.LocateGroup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.LocateGroupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.LocateGroupReply.SerializeToString,
             ),
             'MirrorOffsets': grpc.unary_unary_rpc_method_handler(
                     servicer.MirrorOffsets,
@@ -5889,6 +6036,249 @@ class Admin:
             '/magnetar.v1.Admin/TakeOverTopic',
             magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListGroups',
+            magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListGroupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DescribeGroup',
+            magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PreviewGroupReset(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/PreviewGroupReset',
+            magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PreviewGroupResetReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResetGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ResetGroup',
+            magnetar_dot_wire_dot_admin__pb2.ResetGroupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DeleteGroup',
+            magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListCoordinatedGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListCoordinatedGroups',
+            magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListCoordinatedGroupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListGroupLags(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListGroupLags',
+            magnetar_dot_wire_dot_admin__pb2.ListGroupLagsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListGroupLagsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTopicGroups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListTopicGroups',
+            magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListTopicGroupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def LocateGroup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/LocateGroup',
+            magnetar_dot_wire_dot_admin__pb2.LocateGroupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.LocateGroupReply.FromString,
             options,
             channel_credentials,
             insecure,

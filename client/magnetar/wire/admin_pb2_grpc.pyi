@@ -225,6 +225,18 @@ class AdminStub:
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    ListGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]
+    """Lists Kafka's consumer groups and share groups, without loading a topic."""
+    DescribeGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DescribeGroupReply]
+    PreviewGroupReset: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PreviewGroupResetRequest, _admin_pb2.PreviewGroupResetReply]
+    ResetGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResetGroupRequest, _admin_pb2.DoneReply]
+    """Applies a preview, unless the group has members or has changed since."""
+    DeleteGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DoneReply]
+    ListCoordinatedGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListCoordinatedGroupsRequest, _admin_pb2.ListCoordinatedGroupsReply]
+    """Between brokers. What one broker's coordinators and partitions know about groups."""
+    ListGroupLags: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListGroupLagsRequest, _admin_pb2.ListGroupLagsReply]
+    ListTopicGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTopicGroupsRequest, _admin_pb2.ListTopicGroupsReply]
+    LocateGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LocateGroupRequest, _admin_pb2.LocateGroupReply]
     MirrorOffsets: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]
     """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
     PositionShareGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PositionShareGroupRequest, _admin_pb2.PositionShareGroupReply]
@@ -430,6 +442,18 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    ListGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]  # type: ignore[assignment]
+    """Lists Kafka's consumer groups and share groups, without loading a topic."""
+    DescribeGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DescribeGroupReply]  # type: ignore[assignment]
+    PreviewGroupReset: _aio.UnaryUnaryMultiCallable[_admin_pb2.PreviewGroupResetRequest, _admin_pb2.PreviewGroupResetReply]  # type: ignore[assignment]
+    ResetGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResetGroupRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Applies a preview, unless the group has members or has changed since."""
+    DeleteGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    ListCoordinatedGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListCoordinatedGroupsRequest, _admin_pb2.ListCoordinatedGroupsReply]  # type: ignore[assignment]
+    """Between brokers. What one broker's coordinators and partitions know about groups."""
+    ListGroupLags: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListGroupLagsRequest, _admin_pb2.ListGroupLagsReply]  # type: ignore[assignment]
+    ListTopicGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTopicGroupsRequest, _admin_pb2.ListTopicGroupsReply]  # type: ignore[assignment]
+    LocateGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.LocateGroupRequest, _admin_pb2.LocateGroupReply]  # type: ignore[assignment]
     MirrorOffsets: _aio.UnaryUnaryMultiCallable[_admin_pb2.MirrorOffsetsRequest, _admin_pb2.MirrorOffsetsReply]  # type: ignore[assignment]
     """Between brokers. A coordinator copies committed offsets to the leader of their partitions."""
     PositionShareGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.PositionShareGroupRequest, _admin_pb2.PositionShareGroupReply]  # type: ignore[assignment]
@@ -1424,6 +1448,72 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
         """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+
+    @_abc_1.abstractmethod
+    def ListGroups(
+        self,
+        request: _admin_pb2.ListGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListGroupsReply, _abc.Awaitable[_admin_pb2.ListGroupsReply]]:
+        """Lists Kafka's consumer groups and share groups, without loading a topic."""
+
+    @_abc_1.abstractmethod
+    def DescribeGroup(
+        self,
+        request: _admin_pb2.GroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DescribeGroupReply, _abc.Awaitable[_admin_pb2.DescribeGroupReply]]: ...
+
+    @_abc_1.abstractmethod
+    def PreviewGroupReset(
+        self,
+        request: _admin_pb2.PreviewGroupResetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PreviewGroupResetReply, _abc.Awaitable[_admin_pb2.PreviewGroupResetReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ResetGroup(
+        self,
+        request: _admin_pb2.ResetGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Applies a preview, unless the group has members or has changed since."""
+
+    @_abc_1.abstractmethod
+    def DeleteGroup(
+        self,
+        request: _admin_pb2.GroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListCoordinatedGroups(
+        self,
+        request: _admin_pb2.ListCoordinatedGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListCoordinatedGroupsReply, _abc.Awaitable[_admin_pb2.ListCoordinatedGroupsReply]]:
+        """Between brokers. What one broker's coordinators and partitions know about groups."""
+
+    @_abc_1.abstractmethod
+    def ListGroupLags(
+        self,
+        request: _admin_pb2.ListGroupLagsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListGroupLagsReply, _abc.Awaitable[_admin_pb2.ListGroupLagsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListTopicGroups(
+        self,
+        request: _admin_pb2.ListTopicGroupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListTopicGroupsReply, _abc.Awaitable[_admin_pb2.ListTopicGroupsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def LocateGroup(
+        self,
+        request: _admin_pb2.LocateGroupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.LocateGroupReply, _abc.Awaitable[_admin_pb2.LocateGroupReply]]: ...
 
     @_abc_1.abstractmethod
     def MirrorOffsets(

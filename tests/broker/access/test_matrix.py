@@ -34,6 +34,7 @@ ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {
     ROLES: "cluster.health",
     ROLES[1:]: """
+        groups.list
         cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
         definitions.export
         devices.list retained.read retained.delete""",
@@ -43,6 +44,7 @@ ALLOWED = {
         exchanges.declare queues.get queues.declare""",
     ("app", "boss", "root"): "topics.produce schedule.cancel schedule.move schemas.register",
     ("reader", "boss", "root"): """
+        groups.describe groups.reset groups.delete
         topics.consume topics.redrive messages.get schedule.list subscriptions.list
         subscriptions.stats subscriptions.create subscriptions.delete subscriptions.seek
         subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek

@@ -8,7 +8,14 @@ from typing import Any
 
 import pytest
 
-from magnetar.admin import exchange_values, inspection_values, schedule_values, topic_values, values
+from magnetar.admin import (
+    exchange_values,
+    group_values,
+    inspection_values,
+    schedule_values,
+    topic_values,
+    values,
+)
 from magnetar.admin.codec import (
     fill,
     id_message,
@@ -41,13 +48,21 @@ from magnetar.wire import admin_pb2 as pb
 
 KINDS = [
     kind
-    for module in (values, topic_values, schedule_values, inspection_values, exchange_values)
+    for module in (
+        values,
+        topic_values,
+        schedule_values,
+        inspection_values,
+        exchange_values,
+        group_values,
+    )
     for kind in vars(module).values()
     if dataclasses.is_dataclass(kind) and kind not in (MessageId, ScheduledId)
 ]
 MESSAGES = {
     "TopicPage": pb.ListTopicsReply,
     "SchedulePage": pb.ListScheduledReply,
+    "GroupList": pb.ListGroupsReply,
     "SearchPage": pb.SearchMessagesReply,
 }
 ENVELOPE = {"error"}

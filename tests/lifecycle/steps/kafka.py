@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
@@ -218,6 +219,44 @@ def _values_after(batches: dict[int, set[bytes | None]], offset: int) -> set[byt
     return {value for end, values in batches.items() if end > offset for value in values}
 
 
+async def _check_standby(there: _Group, owed: set[bytes | None]) -> None:
+    name, translated, stored = there.topic, await there.offset(), await there.batches()
+    require(translated >= 0, MANUAL, f"the standby has no offset for a group of {name}")
+    skipped = (owed & _values_after(stored, -1)) - _values_after(stored, translated)
+    require(not skipped, MANUAL, f"a group of {name} would skip {skipped} at the standby")
+
+
+async def _until_deleted(world: World, name: TopicName, group: str) -> None:
+    async def is_deleted() -> bool:
+        sites = world.sites if world.replicating else [world.active]
+        found = [(await site.admin.topics.stats(name.full)).groups for site in sites]
+        return all(one.name != group for listed in found for one in listed)
+
+    await until(is_deleted, f"all sites have deleted a group of {name}")
+
+
+@step(1.5, topics)
+async def reset_kafka_group(world: World, topic: Topic) -> None:
+    """Reset a group to the start through the admin API, and check what its clients would get."""
+    name, group = TopicName.parse(full(topic)), f"reset-{world.random.getrandbits(32)}"
+    here, namespace = _Group(world.active, name, group), f"{name.tenant}/{name.namespace}"
+    await here.commit(before := world.random.choice([0, *await here.batches()]))
+    preview = await world.admin.groups.preview_reset(
+        group, "earliest", namespace=namespace, topic=name.local, partition=0
+    )
+    [change] = preview.changes
+    require(change.old_offset == before, MANUAL, f"{preview} lacks the offset {before}")
+    await world.admin.groups.reset(preview)
+    offset, batches = await here.offset(), await here.batches()
+    require(offset == change.new_offset, MANUAL, f"a group has offset {offset} after {preview}")
+    owed = _values_after(batches, offset)
+    require(owed == _values_after(batches, -1), LOST, f"a group skips messages after {preview}")
+    if world.replicating:
+        await eventually(partial(_check_standby, _Group(world.standby, name, group), owed))
+    await world.admin.groups.delete(group, namespace=namespace)
+    await _until_deleted(world, name, group)
+
+
 @step(2, lambda world: topics(world) if world.replicating else [])
 async def move_kafka_group(world: World, topic: Topic) -> None:
     """Commit at the active site and reset, and check that the standby would skip nothing."""
@@ -226,22 +265,9 @@ async def move_kafka_group(world: World, topic: Topic) -> None:
     batches = await here.batches()
     for offset in sorted(world.random.choices([0, *batches], k=2), reverse=True):
         await here.commit(offset)
-
-        async def check(offset=offset) -> None:
-            translated, stored = await there.offset(), await there.batches()
-            require(translated >= 0, MANUAL, f"the standby has no offset for a group of {name}")
-            owed = _values_after(batches, offset) & _values_after(stored, -1)
-            skipped = owed - _values_after(stored, translated)
-            require(not skipped, MANUAL, f"a group of {name} would skip {skipped} at the standby")
-
-        await eventually(check)
+        await eventually(partial(_check_standby, there, _values_after(batches, offset)))
     await here.delete()
-
-    async def is_deleted() -> bool:
-        found = [(await site.admin.topics.stats(name.full)).groups for site in world.sites]
-        return all(one.name != group for listed in found for one in listed)
-
-    await until(is_deleted, f"both sites have deleted a group of {name}")
+    await _until_deleted(world, name, group)
 
 
 @step(4, lambda world: [one for one in open_subscriptions(world) if one.name != BY_PATTERN])

@@ -14,6 +14,7 @@ Modules, in reading order:
 - `cluster_pages`, `tenant_pages`, `policy_pages`, `topic_pages`, `subscription_pages`,
   `message_pages`, `delayed_pages`, `dead_letter_pages`, `exchange_pages`: the pages and actions,
   by subject
+- `group_pages`: Kafka's consumer groups and share groups
 - `connect_pages`: a first program for each family of clients
 - `rendering`: the template engine, which escapes and shortens every value
 - `listing`: filters, sorts and pages a list

@@ -87,6 +87,8 @@ class Page:
     is_scope_optional: bool = False
     subscription: str = ""
     """The subscription to authorize, if the query does not name one."""
+    is_group: bool = False
+    """Whether to authorize the namespace's group that the query's `name` names."""
 
 
 class Done(NamedTuple):
@@ -115,6 +117,7 @@ class Action:
     ask: Callable[[Call], Awaitable[Question | None]] | None = None
     is_scope_optional: bool = False
     subscription: str = ""
+    is_group: bool = False
     private_fields: tuple[str, ...] = ()
     """The fields that stay out of the audit log."""
 
@@ -129,4 +132,5 @@ def resource_of(target: Page | Action, query: Mapping[str, str]) -> Resource:
         split_namespace(names["namespace"])
     if names.get("tenant"):
         check_name(names["tenant"], "tenant")
-    return Resource.named(**{"subscription": target.subscription, **names})
+    resource = Resource.named(**{"subscription": target.subscription, **names})
+    return resource.with_group(query.get("name", "")) if target.is_group else resource

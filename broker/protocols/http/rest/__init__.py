@@ -15,6 +15,7 @@ Modules, in reading order:
   `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
+- `groups`: the routes of Kafka's groups
 - `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead
 - `pulsar_policies`, `quotas`, `statistics`, `messages`, `urls`: convert to Pulsar's formats
 - `paging`: splits long lists

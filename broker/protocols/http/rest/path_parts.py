@@ -36,6 +36,7 @@ PARTS: Final[dict[str, Part]] = {
     "topic": Part(str, "Last part of a topic's name, with `-partition-N` for a partition"),
     "exchange": Part(str, "Name of an exchange"),
     "queue": Part(str, "Name of a queue"),
+    "group": Part(str, "Name of a Kafka consumer group or share group"),
     "role": Part(str, "Name of a role"),
     "queuePolicy": Part(str, "Name of a policy of queues and exchanges"),
     "user": Part(str, "Name of a stored user, without its tenant"),
@@ -90,6 +91,8 @@ def topic_of(path: Mapping[str, Any]) -> str:
 def resource_of(path: Mapping[str, Any]) -> Resource:
     """Return the resource that the path parameters name. Raises InvalidTopicName."""
     namespace = f"{path['tenant']}/{path['namespace']}" if "namespace" in path else ""
+    if "group" in path:
+        return Resource.named(namespace=namespace).with_group(path["group"])
     if "exchange" in path or "queue" in path:
         return routing_resource(namespace, path.get("exchange"), path.get("queue"))
     return Resource.named(

@@ -10,7 +10,8 @@
 - `user_calls`: the handlers for stored users
 - `balance_calls`: the calls between brokers that move topics
 - `operation_calls`: the calls between brokers that change all partitions of a topic
-- `group_calls`: the call between brokers that copies committed offsets
+- `group_calls`: the handlers for groups, and the call between brokers that copies their offsets
+- `group_inspection_calls`: the calls between brokers that list groups and find their lag
 - `transaction_calls`: the call between brokers that carries the steps of transactions
 - `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
 - `peers`: forwards calls to other brokers

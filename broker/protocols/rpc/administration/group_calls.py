@@ -1,4 +1,4 @@
-"""The server and client sides of the gRPC calls between brokers about the offsets of groups."""
+"""The gRPC handlers for groups, and the client side of the calls that change their offsets."""
 
 from __future__ import annotations
 
@@ -7,7 +7,11 @@ from collections.abc import Sequence
 from broker.features.groups.api import MirroredOffset
 from broker.features.groups.share_requests import SharePosition
 from broker.protocols.rpc.administration.peers import Peers
+from broker.service.administration.groups.values import ResetTarget
 from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill, read
+from magnetar.admin.group_values import OffsetReset
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.transport import invoke
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
@@ -17,6 +21,31 @@ class GroupCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._mirror = administration.offset_mirror
         self._shares = administration.shares
+        self._groups = administration.groups
+        self._listing = administration.group_listing
+
+    async def ListGroups(self, request: pb.ListGroupsRequest, reply: pb.ListGroupsReply) -> None:
+        page = read(PageRequest, request.page) if request.HasField("page") else PageRequest()
+        fill(reply, await self._listing.list(request.tenant, request.namespace, page))
+
+    async def DescribeGroup(self, request: pb.GroupRequest, reply: pb.DescribeGroupReply) -> None:
+        found = await self._groups.describe(request.namespace, request.group, request.forwarded)
+        fill(reply.group, found)
+
+    async def PreviewGroupReset(
+        self, request: pb.PreviewGroupResetRequest, reply: pb.PreviewGroupResetReply
+    ) -> None:
+        target = read(ResetTarget, request.target)
+        found = await self._groups.preview_reset(
+            request.namespace, request.group, target, request.forwarded
+        )
+        fill(reply.reset, found)
+
+    async def ResetGroup(self, request: pb.ResetGroupRequest, _: pb.DoneReply) -> None:
+        await self._groups.reset(read(OffsetReset, request), request.forwarded)
+
+    async def DeleteGroup(self, request: pb.GroupRequest, _: pb.DoneReply) -> None:
+        await self._groups.delete(request.namespace, request.group, request.forwarded)
 
     async def MirrorOffsets(
         self, request: pb.MirrorOffsetsRequest, reply: pb.MirrorOffsetsReply

@@ -6,6 +6,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final
 
+from broker.protocols.rpc.administration.group_inspection_calls import RemoteGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, TraceTarget, UsageReport
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.search.values import (
@@ -84,7 +85,8 @@ class InspectionCalls:
     async def ListTopicUsage(
         self, request: pb.ListTopicUsageRequest, reply: pb.ListTopicUsageReply
     ) -> None:
-        rows, reply.complete = await self._here.usage(request.prefix)
+        rows, reply.complete, members = await self._here.usage(request.prefix)
+        reply.group_members.update(members)
         for number, row in enumerate(rows, 1):
             # The codec is too slow for a row per topic.
             added = reply.topics.add(**dict(zip(_USAGE_NUMBERS, row, strict=False)))
@@ -121,6 +123,7 @@ class RemoteInspection:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self.groups = RemoteGroups(transport)
 
     async def search(
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
@@ -157,7 +160,7 @@ class RemoteInspection:
             rows.append(TopicUsage._make((*_usage_numbers(one), links, queue)))
             if number % ROWS_PER_TURN == 0:
                 await yield_to_loop()
-        return UsageReport(rows, reply.complete)
+        return UsageReport(rows, reply.complete, {**reply.group_members})
 
     async def symptoms(self, topic: str) -> Symptoms:
         request = pb.ListSymptomsRequest(topic=topic)

@@ -23,6 +23,7 @@ from broker.protocols.rpc.administration.definition_calls import DefinitionCalls
 from broker.protocols.rpc.administration.device_calls import DeviceCalls
 from broker.protocols.rpc.administration.exchange_calls import ExchangeCalls
 from broker.protocols.rpc.administration.group_calls import GroupCalls
+from broker.protocols.rpc.administration.group_inspection_calls import GroupInspectionCalls
 from broker.protocols.rpc.administration.half_message_calls import HalfMessageCalls
 from broker.protocols.rpc.administration.inspection_calls import InspectionCalls
 from broker.protocols.rpc.administration.operation_calls import OperationCalls
@@ -64,6 +65,7 @@ CALL_GROUPS = (
     ExchangeCalls,
     DefinitionCalls,
     GroupCalls,
+    GroupInspectionCalls,
     TransactionCalls,
     HalfMessageCalls,
 )
@@ -208,6 +210,8 @@ def _resource_of(request: Any) -> Resource:
         return Resource.parse(request.name)
     if isinstance(request, admin_pb2.PublishToExchangeRequest):
         return routing_resource(request.namespace, request.exchange, None, request.routing_key)
+    if hasattr(request, "group") and hasattr(request, "namespace"):
+        return Resource.named(namespace=request.namespace).with_group(request.group)
     exchange, queue = getattr(request, "exchange", None), getattr(request, "queue", None)
     if (exchange, queue) != (None, None) and not isinstance(request, admin_pb2.RouteRequest):
         return routing_resource(request.namespace, exchange, queue)

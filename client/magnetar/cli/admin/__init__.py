@@ -12,6 +12,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `devices`: MQTT sessions and retained messages.
 - `users`: stored users. `user_files` reads the files that it imports.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
+- `groups`: Kafka's consumer groups and share groups.
 - `exchanges`, `queues`: exchanges, bindings and queues.
 - `topic_report`: prints statistics as text.
 - `cluster`: the brokers and bookies of this cluster.

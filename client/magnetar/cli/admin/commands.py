@@ -12,6 +12,7 @@ from magnetar.cli.admin import (
     connections,
     devices,
     exchanges,
+    groups,
     ledgers,
     messages,
     namespaces,
@@ -38,6 +39,7 @@ app.add_typer(devices.app, name="devices")
 app.add_typer(policies.app, name="policies")
 app.add_typer(topics.app, name="topics")
 app.add_typer(subscriptions.app, name="subscriptions")
+app.add_typer(groups.app, name="groups")
 app.add_typer(messages.app, name="messages")
 app.add_typer(schedule.app, name="schedule")
 app.add_typer(schemas.app, name="schemas")

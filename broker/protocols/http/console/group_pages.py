@@ -1,0 +1,181 @@
+"""Kafka's consumer groups and share groups, and the actions that reset or delete one."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import astuple
+from typing import Any, Final
+
+from broker.features.groups.activity import repeated_departures
+from broker.protocols.http.console.formats import parse_time
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    NAMESPACE,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.service.administration.groups.listing import COLUMNS
+from broker.service.administration.groups.values import OFFSET, SHIFT, TIME, ResetTarget
+from broker.service.doctor import group_rules
+from broker.service.doctor.findings import counted
+from magnetar.abridge import quoted
+from magnetar.admin.group_values import GroupDetails, GroupSummary, OffsetChange, OffsetReset
+from magnetar.admin.inspection_values import Finding, Subject
+from magnetar.admin.pages import PageInfo, PageRequest
+from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
+
+DIAGNOSED_TOPICS: Final = 3
+"""The number of a group's lagging topics whose statistics its page examines."""
+REBALANCES_PER_PAGE: Final = 10
+
+
+def _name(call: Call) -> str:
+    return call.resource.group or ""
+
+
+async def _details(call: Call) -> GroupDetails:
+    return await call.administration.groups.describe(call.namespace, _name(call))
+
+
+async def _groups(call: Call) -> Values:
+    async def fetch(page: PageRequest) -> tuple[Sequence[GroupSummary], PageInfo]:
+        listing = call.administration.group_listing
+        found = await listing.list(call.resource.tenant, call.namespace, page)
+        return found.groups, found.page
+
+    return {"groups": await Listing.fetched("groups", fetch, call.query, COLUMNS, "-lag")}
+
+
+async def _findings(call: Call, group: GroupDetails) -> list[Finding]:
+    api, now_ms = call.administration, call.broker.clock.wall_ms()
+    if departures := repeated_departures(group.rebalances, now_ms):
+        return [group_rules.keeps_rebalancing(group.namespace, group.name, departures)]
+    topics = []
+    for topic in group_rules.lagging_topics(group, now_ms)[:DIAGNOSED_TOPICS]:
+        with suppress(MagnetarError):  # the table of partitions shows what has failed
+            topics.append(await api.topics.topics.stats(f"{group.namespace}/{topic}"))
+    subject = Subject(group_rules.KIND, group.namespace, group.name)
+    return [one for one in api.diagnosis.of_topics(topics) if one.subject == subject]
+
+
+async def _group(call: Call) -> Values:
+    group, query = await _details(call), call.query
+    lags = {(one.topic, one.partition): one.lag or 0 for one in group.partitions}
+    members = [
+        (member, sum(lags.get((x.topic, at), 0) for x in member.assignment for at in x.partitions))
+        for member in group.members
+    ]
+    return {
+        "group": group,
+        "findings": await _findings(call, group),
+        "clients": {one.member_id: one.client_id or one.member_id for one in group.members},
+        "topics": sorted({one.topic for one in group.partitions}),
+        "unread": sum(not one.member_ids for one in group.partitions),
+        "partitions": Listing(
+            "partitions",
+            group.partitions,
+            query,
+            {"topic": lambda one: one.topic, "lag": lambda one: one.lag or 0},
+        ),
+        "members": Listing(
+            "members",
+            members,
+            query,
+            {"client": lambda one: one[0].client_id, "lag": lambda one: one[1]},
+        ),
+        "rebalances": Listing(
+            "rebalances",
+            enumerate(group.rebalances),
+            query,
+            {"client": lambda one: one[1].client_id, "age": lambda one: one[0]},
+            "age",
+            REBALANCES_PER_PAGE,
+        ),
+    }
+
+
+def _target(call: Call) -> ResetTarget:
+    to, text, value = call.text("to"), call.text("value"), None
+    if to == TIME:
+        if not (value := parse_time(text, call.broker.clock.wall_ms())):
+            raise InvalidArgument("enter the time to reset to, such as 30m or 2026-01-31 09:30")
+    elif to in (OFFSET, SHIFT):
+        if not re.fullmatch(r"[-+]?[0-9]{1,18}", digits := text.replace(",", "")):
+            raise InvalidArgument(f"the {to} must be a whole number, not {quoted(text)}")
+        value = int(digits)
+    partition = call.number("partition") if call.text("partition") else None
+    return ResetTarget(to, value, call.text("topic"), partition)
+
+
+async def _preview(call: Call) -> Values:
+    topics = sorted({one.topic for one in (await _details(call)).partitions})
+    try:
+        groups = call.administration.groups
+        preview = await groups.preview_reset(call.namespace, _name(call), _target(call))
+    except (InvalidArgument, ResourceInUse, TopicNotFound) as error:
+        return {"topics": topics, "preview": None, "problem": str(error), "status": 400}
+    return {
+        "topics": topics,
+        "preview": preview,
+        "changes": Listing("changes", preview.changes, call.query, {"topic": lambda x: x.topic}),
+        "encoded": json.dumps([*map(astuple, preview.changes)], separators=(",", ":")),
+    }
+
+
+def _change(fields: object) -> OffsetChange:
+    match fields:
+        case [str(topic), int(index), int(created_ms), int() | None as old, int(new), *counts]:
+            numbers: list[Any] = [index, created_ms, old or 0, new, *counts]
+            if len(counts) == 3 and all(type(x) is int and 0 <= x < 1 << 63 for x in numbers):
+                return OffsetChange(topic, index, created_ms, old, new, *numbers[4:])
+    raise ValueError(fields)
+
+
+async def _reset(call: Call) -> Done:
+    try:
+        changes = tuple(map(_change, json.loads(call.text("changes"))))
+    except (ValueError, TypeError, RecursionError):
+        raise InvalidArgument("the form has no valid preview; preview the reset again") from None
+    preview = OffsetReset(call.namespace, _name(call), changes)
+    await call.administration.groups.reset(preview)
+    return Done(
+        url("group", namespace=call.namespace, name=preview.group),
+        f"Reset {counted(len(changes), 'partition')}. The group skips"
+        f" {counted(preview.skipped_messages, 'message')}, and gets"
+        f" {preview.repeated_messages:,} again.",
+    )
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    group = await _details(call)
+    offsets = counted(sum(one.offset is not None for one in group.partitions), "partition")
+    return Question(
+        f"Delete the group {group.name}?",
+        f"This deletes its offsets in {offsets}, and gives up its lag of"
+        f" {counted(group.lag, 'message')}. It cannot be undone.",
+        "Delete group",
+    )
+
+
+async def _delete(call: Call) -> Done:
+    await call.administration.groups.delete(call.namespace, _name(call))
+    return Done(url("groups"), f"Deleted the group {_name(call)}.")
+
+
+PAGES: Final = (
+    Page("groups", "groups.list", _groups, ("tenant", "namespace"), is_scope_optional=True),
+    Page("group", "groups.describe", _group, NAMESPACE, is_group=True),
+    Page("group-reset", "groups.reset", _preview, NAMESPACE, is_group=True),
+)
+ACTIONS: Final = (
+    Action("reset-group", "groups.reset", _reset, NAMESPACE, is_group=True),
+    Action("delete-group", "groups.delete", _delete, NAMESPACE, _ask_to_delete, is_group=True),
+)

@@ -1,0 +1,196 @@
+"""Routes for Kafka's consumer groups and share groups. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Final, Literal
+
+from broker.protocols.http.rest.models import Count, Int64, Model, Partitions
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.route import Call, Route
+from broker.service.administration.groups.values import ResetTarget
+from magnetar.admin import group_values as values
+
+NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}/groups"
+GROUP: Final = NAMESPACE + "/{group}"
+
+
+class GroupSummary(Model):
+    """A row of the list of groups. Its topics are named within its namespace."""
+
+    namespace: str
+    name: str
+    type: str
+    state: str
+    members: int
+    topics: list[str]
+    lag: int
+    is_lag_complete: bool
+
+
+class GroupList(Model):
+    """One page of groups. They can be sorted by name, type, state, members and lag."""
+
+    groups: list[GroupSummary]
+    page: PageInfo
+
+
+class TopicAssignment(Model):
+    """A topic that a member subscribes to, and the partitions that it has."""
+
+    topic: str
+    partitions: list[int]
+
+
+class GroupMember(Model):
+    """A member of a group. Only an administrator of the tenant sees its user."""
+
+    member_id: str
+    instance_id: str
+    client_id: str
+    address: str
+    user: str
+    assignment: list[TopicAssignment]
+
+
+class GroupPartition(Model):
+    """A group's position in a partition. No member reads one without `memberIds`."""
+
+    topic: str
+    partition: int
+    offset: int | None
+    end_offset: int | None
+    lag: int | None
+    oldest_ms: int
+    committed_ms: int
+    member_ids: list[str]
+    problem: str
+
+
+class Rebalance(Model):
+    """What a member did to make its group rebalance."""
+
+    time_ms: int
+    cause: str
+    reason: str
+    member_id: str
+    client_id: str
+    address: str
+    member_age_ms: int
+    poll_interval_ms: int
+
+
+class GroupDetails(Model):
+    """A group with its members, its partitions and its recent rebalances, newest first."""
+
+    namespace: str
+    name: str
+    type: str
+    state: str
+    assignor: str
+    coordinator: str
+    lag: int
+    committed_ms: int
+    members: list[GroupMember]
+    partitions: list[GroupPartition]
+    missing_topics: list[str]
+    rebalances: list[Rebalance]
+
+
+class ResetQuery(Model):
+    """Where to move a group. `value` is the time in milliseconds, the offset, or the shift."""
+
+    to: Literal["earliest", "latest", "time", "offset", "shift"]
+    value: Int64 | None = None
+    topic: str = ""
+    partition: Partitions | None = None
+
+
+class OffsetChange(Model):
+    """What a reset does in one partition. `lag` is the lag afterwards."""
+
+    topic: str
+    partition: Partitions
+    topic_created_ms: Count
+    old_offset: Count | None = None
+    new_offset: Count
+    skipped_messages: Count = 0
+    repeated_messages: Count = 0
+    lag: Count = 0
+
+
+class OffsetReset(Model):
+    """The preview of a reset. Post it to apply exactly these offsets."""
+
+    changes: list[OffsetChange]
+
+
+async def _list(call: Call) -> GroupList:
+    namespace = call.namespace if "namespace" in call.path else ""
+    found = await call.administration.group_listing.list(
+        call.path.get("tenant", ""), namespace, call.query.request()
+    )
+    return GroupList(**asdict(found))
+
+
+async def _describe(call: Call) -> GroupDetails:
+    found = await call.administration.groups.describe(call.namespace, call.path["group"])
+    return GroupDetails(**asdict(found))
+
+
+async def _preview(call: Call) -> OffsetReset:
+    target = ResetTarget(**call.query.model_dump(by_alias=False))
+    found = await call.administration.groups.preview_reset(
+        call.namespace, call.path["group"], target
+    )
+    return OffsetReset(changes=[OffsetChange(**asdict(one)) for one in found.changes])
+
+
+async def _reset(call: Call) -> None:
+    changes = (values.OffsetChange(**one.model_dump(by_alias=False)) for one in call.body.changes)
+    await call.administration.groups.reset(
+        values.OffsetReset(call.namespace, call.path["group"], tuple(changes))
+    )
+
+
+async def _delete(call: Call) -> None:
+    await call.administration.groups.delete(call.namespace, call.path["group"])
+
+
+ROUTES: Final = (
+    *(
+        Route(
+            "GET",
+            path,
+            "groups.list",
+            f"List the groups of {what}",
+            _list,
+            GroupList,
+            query=PageQuery,
+        )
+        for path, what in (
+            ("/admin/v2/groups", "the cluster"),
+            ("/admin/v2/tenants/{tenant}/groups", "a tenant"),
+            (NAMESPACE, "a namespace"),
+        )
+    ),
+    Route("GET", GROUP, "groups.describe", "Describe a group", _describe, GroupDetails),
+    Route(
+        "GET",
+        f"{GROUP}/reset",
+        "groups.reset",
+        "Preview a reset of a group's offsets",
+        _preview,
+        OffsetReset,
+        query=ResetQuery,
+    ),
+    Route(
+        "POST",
+        f"{GROUP}/reset",
+        "groups.reset",
+        "Apply a previewed reset",
+        _reset,
+        body=OffsetReset,
+    ),
+    Route("DELETE", GROUP, "groups.delete", "Delete a group that has no members", _delete),
+)

@@ -1,0 +1,326 @@
+"""Implements `GroupInspection` for this broker."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from broker.access.context import require_principal
+from broker.access.control import AccessControl
+from broker.access.rules import STATS, Resource
+from broker.api.internal_topics import GROUP_TOPICS, may_be_internal
+from broker.features.groups.activity import repeated_departures
+from broker.features.groups.api import Commit
+from broker.features.groups.coordinator import Coordinator, topic_of
+from broker.features.groups.feature import Groups, group_backlogs, unloaded_group_backlogs
+from broker.features.groups.records import FORMAT, GroupRecord
+from broker.features.groups.store import GroupStore
+from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView
+from broker.service.administration.groups.values import (
+    EARLIEST,
+    OFFSET,
+    SHIFT,
+    TIME,
+    CoordinatedGroups,
+    CoordinatorGroups,
+    GroupRow,
+    OffsetPlace,
+    OffsetQuery,
+    PartitionLags,
+    TopicGroups,
+)
+from broker.service.administration.paging import STILL_LISTING
+from broker.service.broker import Broker
+from broker.service.doctor import group_rules
+from broker.service.monitoring.usage import base_name
+from broker.topic.retention.backlog_summary import may_omit_backlogs
+from broker.topic.topic import Topic
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.topic_values import GroupMemberStats, GroupStats
+from magnetar.runtime.clock import yield_to_loop
+from metadata.levels import SHARE_GROUPS
+from metadata.share_groups import NO_TOPIC
+from metadata.topics import TopicRecord
+
+ITEMS_PER_TURN: Final = 250
+"""The number of groups or topics to go through before yielding to the event loop."""
+PERSISTENT: Final = "persistent://"
+
+Item = TypeVar("Item")
+
+
+class Visibility:
+    """Which groups and topics the current principal may describe. Use it for one request."""
+
+    def __init__(self, access: AccessControl) -> None:
+        self._access = access
+        self._principal = require_principal()
+        self._sees_all: bool | None = None
+        self._topics: dict[str, bool] = {}
+
+    async def sees_all(self) -> bool:
+        if self._sees_all is None:
+            self._sees_all = await self._access.allows(self._principal, "cluster.state", Resource())
+        return self._sees_all
+
+    async def sees_group(self, namespace: Resource, group: str) -> bool:
+        return await self.sees_all() or await self._access.allows(
+            self._principal, "groups.describe", namespace.with_group(group)
+        )
+
+    async def sees_topic(self, topic: str) -> bool:
+        """Check a topic or partition, which is given by its full name."""
+        if await self.sees_all():
+            return True
+        if (name := base_name(topic)) not in self._topics:
+            namespace = namespace_of(name)
+            resource = Resource(namespace.tenant, namespace.namespace, name)
+            self._topics[name] = await self._access.allows(self._principal, STATS, resource)
+        return self._topics[name]
+
+
+class _Loaded(NamedTuple):
+    topic: str
+    namespace: Resource
+    groups: Groups
+    coordinator: Coordinator
+
+
+class LocalGroups:
+    """Reports on this broker's coordinators and partitions, to the current principal."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+
+    def _loaded(self, prefix: str = "") -> Iterator[_Loaded]:
+        for topic in [x for x in self._broker.registry.all() if _is_coordinator(x.name, prefix)]:
+            if (groups := topic.features.get(Groups)) and groups.coordinator and not topic.closing:
+                yield _Loaded(topic.name, namespace_of(topic.name), groups, groups.coordinator)
+
+    async def coordinated(self, prefix: str) -> CoordinatedGroups:
+        broker, found = self._broker, list[CoordinatorGroups]()
+        unloaded = await broker.stored_states.unloaded()
+        stored = await broker.stored_states.summaries(
+            (x for x in unloaded if _is_coordinator(x.name, prefix)), FORMAT, _stored_rows
+        )
+        found += (CoordinatorGroups(name, False, [*rows]) for name, rows in stored.by_topic.items())
+        loaded = {one.topic: one for one in self._loaded(prefix)}
+        for name, _, _, coordinator in loaded.values():
+            rows = [
+                _row(group, coordinator.view(group), coordinator.commits(group))
+                async for group in _in_turns(coordinator.names)
+            ]
+            found.append(CoordinatorGroups(name, True, rows))
+        if broker.format_level() >= SHARE_GROUPS:
+            await self._add_share_groups(found, loaded)
+        visibility = Visibility(broker.access)
+        if not await visibility.sees_all():
+            found = [one._replace(groups=await _visible(one, visibility)) for one in found]
+        problem = stored.problem
+        if problem and not await visibility.sees_all():  # it names a topic of any tenant
+            problem = "it has not read all unloaded coordinators yet"
+        return CoordinatedGroups(
+            [one for one in found if one.groups],
+            problem if broker.inventory.complete else STILL_LISTING,
+        )
+
+    async def _add_share_groups(
+        self, found: list[CoordinatorGroups], loaded: Mapping[str, _Loaded]
+    ) -> None:
+        by_namespace: dict[Resource, dict[str, CoordinatorGroups]] = {}
+        for one in found:
+            by_namespace.setdefault(namespace_of(one.topic), {})[local_name(one.topic)] = one
+        for namespace, coordinators in by_namespace.items():
+            async for record in _in_turns(await self._broker.shares.existing(namespace)):
+                if (report := coordinators.get(topic_of(record.name))) is None:
+                    continue
+                here = loaded.get(report.topic)
+                members = (
+                    [*here.groups.share_members.group(record.name).members.values()] if here else []
+                )
+                topics = {x: at for x, at in record.topics.items() if at != NO_TOPIC}
+                topics |= {name: 0 for member in members for name in member.wanted}
+                state = STABLE if members else EMPTY
+                report.groups.append(
+                    GroupRow(record.name, SHARE, state, len(members), [*topics], [*topics.values()])
+                )
+
+    async def lags(self, prefix: str, with_subscriptions: bool) -> list[PartitionLags]:
+        broker, found, start = self._broker, list[PartitionLags](), PERSISTENT + prefix
+        unloaded = await broker.stored_states.unloaded()
+        async for listed in _in_turns(x for x in unloaded if x.name.startswith(start)):
+            if (state := listed.unloaded) is None:
+                found.append(PartitionLags(listed.name, False, False, {}, {}))
+            elif state.holds or state.backlogs:
+                backlogs = {
+                    x.subscription: x.messages for x in state.backlogs if with_subscriptions
+                }
+                is_complete, groups = not may_omit_backlogs(state), unloaded_group_backlogs(state)
+                if groups or backlogs or not is_complete:
+                    found.append(PartitionLags(listed.name, False, is_complete, groups, backlogs))
+        async for topic in _in_turns(x for x in broker.registry.all() if x.name.startswith(start)):
+            if not topic.closing and (with_subscriptions or topic.features.get(Groups)):
+                found.append(_loaded_lags(topic, with_subscriptions))
+        visibility = Visibility(broker.access)
+        return [one async for one in _in_turns(found) if await visibility.sees_topic(one.topic)]
+
+    async def of_topics(self, topics: Sequence[str]) -> list[TopicGroups]:
+        visibility, now_ms = Visibility(self._broker.access), self._broker.clock.wall_ms()
+        found: dict[str, list[GroupStats]] = {}
+        wanted: dict[str, dict[str, list[GroupStats]]] = {}
+        for topic in topics:
+            if topic.startswith(PERSISTENT) and await visibility.sees_topic(topic):
+                namespace, _, local = topic.rpartition("/")
+                wanted.setdefault(namespace, {})[local] = found.setdefault(topic, [])
+        for coordinator_topic, _, _, coordinator in self._loaded():
+            if (by_name := wanted.get(coordinator_topic.rpartition("/")[0])) is None:
+                continue
+            async for name in _in_turns(coordinator.names):
+                view, commits = coordinator.view(name), coordinator.commits(name)
+                for topic in (view.topics | {*map(topic_of_partition, commits)}) & by_name.keys():
+                    times_ms = (
+                        x.time_ms for x in commits.values() if topic_of_partition(x[0]) == topic
+                    )
+                    by_name[topic].append(
+                        GroupStats(
+                            name,
+                            state=view.state,
+                            members=_members_in(view, topic),
+                            committed_ms=max(times_ms, default=0),
+                            rebalances=repeated_departures(
+                                coordinator.activity.rebalances(name), now_ms
+                            ),
+                        )
+                    )
+        return [TopicGroups(topic, tuple(groups)) for topic, groups in found.items() if groups]
+
+    async def members_by_topic(self, prefix: str) -> dict[str, int]:
+        """Count the members of consumer groups by the full name of each topic that they read."""
+        counts, visibility = Counter[str](), Visibility(self._broker.access)
+        for coordinator_topic, _, _, coordinator in self._loaded(prefix):
+            namespace = coordinator_topic.rpartition("/")[0]
+            async for name in _in_turns(coordinator.active):
+                for member in coordinator.view(name).members:
+                    counts.update(f"{namespace}/{one.topic}" for one in member.assignment)
+        return {x: counts[x] async for x in _in_turns(counts) if await visibility.sees_topic(x)}
+
+    async def findings(self, topic: str, limit: int) -> list[Finding]:
+        """Return a finding for each group that keeps rebalancing, of one topic or of all."""
+        visibility, now_ms = Visibility(self._broker.access), self._broker.clock.wall_ms()
+        found: list[Finding] = []
+        prefix = topic and topic.removeprefix(PERSISTENT).rpartition("/")[0] + "/"
+        for _, namespace, _, coordinator in self._loaded(prefix):
+            async for name in _in_turns(coordinator.activity.with_rebalances()):
+                departures = repeated_departures(coordinator.activity.rebalances(name), now_ms)
+                if not departures or len(found) >= limit:
+                    continue
+                row = _row(name, coordinator.view(name), coordinator.commits(name))
+                is_wanted = not topic or local_name(topic) in row.topics
+                if is_wanted and await visibility.sees_group(namespace, name):
+                    where = f"{namespace.tenant}/{namespace.namespace}"
+                    found.append(group_rules.keeps_rebalancing(where, name, departures))
+        return found
+
+    async def locate(self, topic: str, query: OffsetQuery) -> OffsetPlace:
+        partition = await self._broker.existing_topic(topic)
+        fetcher, log = partition.open_fetcher(), partition.log
+        target, new_offset = query.target, None
+        if target is not None and target.to == TIME:
+            new_offset = (await fetcher.find_time(target.value or 0) or (None,))[0]
+        start, offset, lag = await fetcher.start_offset(), query.offset, None
+        if query.is_share:
+            position = await self._broker.shares.position_here(topic, query.group, None)
+            offset, lag = position if position.start_offset >= 0 else (None, None)
+        end = log.end_ordinal
+
+        def within(wanted: int) -> int:
+            return min(max(wanted, start), end)
+
+        if lag is None and offset is not None:
+            lag = log.messages_between(within(offset), end)
+        if target is None:
+            first = within(offset or 0)
+            oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
+            return OffsetPlace(end, offset, lag, oldest_ms)
+        value = target.value or 0
+        by_kind = {EARLIEST: start, OFFSET: value, SHIFT: (offset or 0) + value}
+        new_offset = within(by_kind.get(target.to, end if new_offset is None else new_offset))
+        return OffsetPlace(end, offset, lag, 0, new_offset, log.messages_between(new_offset, end))
+
+
+def namespace_of(topic: str) -> Resource:
+    """Return the namespace of a full topic name, faster than `TopicName.parse`."""
+    tenant, namespace, _ = topic.partition("://")[2].split("/", 2)
+    return Resource(tenant, namespace)
+
+
+def local_name(topic: str) -> str:
+    """Return the last part of a full name, without the suffix of a partition."""
+    return base_name(topic).rpartition("/")[2]
+
+
+def topic_of_partition(partition: str) -> str:
+    """Return the topic of a partition. Both are names within a namespace."""
+    return base_name(PERSISTENT + partition).removeprefix(PERSISTENT)
+
+
+def _is_coordinator(topic: str, prefix: str) -> bool:
+    is_below = may_be_internal(topic) and topic.startswith(PERSISTENT + prefix)
+    return is_below and local_name(topic) in GROUP_TOPICS
+
+
+async def _in_turns(items: Iterable[Item]) -> AsyncIterator[Item]:
+    for number, item in enumerate([*items], 1):
+        yield item
+        if number % ITEMS_PER_TURN == 0:
+            await yield_to_loop()
+
+
+def _row(name: str, view: GroupView, commits: Mapping[str, Commit]) -> GroupRow:
+    topics: dict[str, int] = {}
+    for one in commits.values():
+        topic = topic_of_partition(one.partition)
+        topics[topic] = max(topics.get(topic, 0), one.topic_created_ms)
+    if view.members:
+        topics |= dict.fromkeys(view.topics, 0)
+    return GroupRow(name, view.type, view.state, len(view.members), [*topics], [*topics.values()])
+
+
+def _stored_rows(_topic: TopicRecord, records: Sequence[Any]) -> list[GroupRow]:
+    """Return the groups as empty, because the heartbeat of a member would load the coordinator."""
+    store, empty = GroupStore(), GroupView(CLASSIC, EMPTY)
+    for record in records:
+        if isinstance(record, GroupRecord):
+            store.apply(record)
+    return [_row(name, empty, store.commits.get(name, {})) for name in store.names]
+
+
+async def _visible(report: CoordinatorGroups, visibility: Visibility) -> list[GroupRow]:
+    namespace, parent, rows = namespace_of(report.topic), report.topic.rpartition("/")[0], []
+    async for row in _in_turns(report.groups):
+        if await visibility.sees_group(namespace, row.name):
+            pairs = zip(row.topics, row.topics_created_ms, strict=True)
+            topics = {x: at for x, at in pairs if await visibility.sees_topic(f"{parent}/{x}")}
+            rows.append(row._replace(topics=[*topics], topics_created_ms=[*topics.values()]))
+    return rows
+
+
+def _loaded_lags(topic: Topic, with_subscriptions: bool) -> PartitionLags:
+    subscriptions = topic.state.subscriptions.items() if with_subscriptions else ()
+    return PartitionLags(
+        topic.name,
+        True,
+        True,
+        {name: lag for name, lag in group_backlogs(topic).items() if lag},
+        {name: one.backlog_messages for name, one in subscriptions if one.backlog_messages},
+    )
+
+
+def _members_in(view: GroupView, topic: str) -> tuple[GroupMemberStats, ...]:
+    return tuple(
+        GroupMemberStats(member.member_id, member.client_id, member.address, one.partitions)
+        for member in view.members
+        for one in member.assignment
+        if one.topic == topic
+    )
