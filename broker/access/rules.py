@@ -170,6 +170,7 @@ RULES: Final[Mapping[str, Need]] = {
     "exchanges.declare": Need.USE,
     "exchanges.bind": Need.CONSUME,
     "exchanges.delete": Need.CONSUME,  # the permission to publish is needed too
+    "queues.list": Need.ROLE,  # the list then authorizes each namespace
     "queues.get": Need.USE,
     "queues.declare": Need.USE,
     "queues.purge": Need.CONSUME,

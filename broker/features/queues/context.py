@@ -81,6 +81,8 @@ class Owners(Protocol):
     def keep_following(self, namespace: str) -> None:
         """Keep the namespace's coordinator loaded for a while."""
 
+    def count_unroutable(self, namespace: str, message: Message, *, is_returned: bool) -> None: ...
+
     def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None: ...
 
     async def load_mqtt_topic(self, namespace: str) -> None:

@@ -12,6 +12,7 @@ from functools import partial
 
 from broker.features.queues.backlogs import QueueBacklogs
 from broker.features.queues.context import QueueContext, QueueHost
+from broker.features.queues.exchanges.unroutable import sample_of
 from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.policies import Policies
@@ -59,6 +60,9 @@ class ExchangeDeadLetters(DeadLetters):
         self._parts: deque[_Part] = deque()
         self._task: asyncio.Task[None] | None = None
         self._backlogs = QueueBacklogs(context, namespace, f"{host.name}: dead letters")
+        self.lost_messages = 0
+        """The dead letters that reached no queue since the topic was loaded."""
+        self.last_lost: Message | None = None
 
     @property
     def is_busy(self) -> bool:
@@ -153,7 +157,8 @@ class ExchangeDeadLetters(DeadLetters):
             message = message_at(view, index, queue.name, is_routed=True)
             if queue.holds_delayed:
                 targets = topology.route(exchange, message, is_due=True)
-                counters.unroutable += not targets
+                if not targets:
+                    self._owners.count_unroutable(self._namespace, message, is_returned=False)
             else:
                 message = dead_letter(message, queue.name, part.reason, now_ms, exchange, key)
                 routed = topology.route(exchange, message)
@@ -161,5 +166,8 @@ class ExchangeDeadLetters(DeadLetters):
                 counters.dead_lettered += bool(targets)
                 counters.discarded += not targets
                 self._subscription.dead_lettered_messages += bool(targets)
+                if not targets:
+                    self.lost_messages += 1
+                    self.last_lost = sample_of(message)
             copies += [(one, message) for one in targets]
         return copies

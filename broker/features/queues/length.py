@@ -27,6 +27,8 @@ READ_ENTRIES: Final = 100
 READ_BYTES: Final = 1 << 20
 UNLIMITED_MESSAGES: Final = 10_000
 """How many messages count as taken by a reading consumer that has no prefetch limit."""
+FULL_SHARE: Final = 0.9
+"""Consumers keep making a little room in a queue that still counts as full."""
 
 
 class _Sizes:
@@ -91,6 +93,10 @@ class QueueLength:
         self._head = self._restarts = 0
         """No message before this ordinal was waiting at the last drop."""
         self.has_unlimited_consumer = False
+        self.overflowed_messages = 0
+        """The messages that were refused or dropped since the topic was loaded."""
+        self._overflowed_at = 0
+        self._limits = self._overflowed_limits = _limits_of(QueueRules())
 
     @property
     def messages(self) -> int:
@@ -99,6 +105,18 @@ class QueueLength:
         leaving = subscription.expiry.dead_lettering_messages
         leaving += dispatcher.waiting.messages[Wait.DEAD_LETTER]
         return max(subscription.backlog_messages - dispatcher.in_flight.messages - leaving, 0)
+
+    def is_full(self, rules: QueueRules) -> bool:
+        """Return whether the queue refuses messages, or is as long as at its last overflow."""
+        if rules.rejects_publishes and rules.max_length and self.messages >= rules.max_length:
+            return True
+        is_as_long = 0 < self._overflowed_at * FULL_SHARE <= self.messages
+        return is_as_long and _limits_of(rules) == self._overflowed_limits
+
+    def _overflowed(self, messages: int, length: int) -> None:
+        if messages:
+            self.overflowed_messages += messages
+            self._overflowed_at, self._overflowed_limits = length, self._limits
 
     def acknowledged(self, record: Acknowledged) -> None:
         """Subtract acknowledged messages from the queue's size in bytes."""
@@ -121,6 +139,7 @@ class QueueLength:
             await self._read_sizes()
             await subscription.flushed()
             measured = rules
+        self._limits = _limits_of(rules)
         if for_dropping and rules.rejects_publishes:
             return 0, 0
         if rules.max_length_bytes is not None:
@@ -155,6 +174,7 @@ class QueueLength:
         for index in range(start + taken, view.count):
             room, room_bytes = room - 1, room_bytes - payload_bytes(view, index)
             if room < 0 or room_bytes < 0:
+                self._overflowed(view.count - index, self.messages + index - start - taken)
                 return index
         return view.count
 
@@ -186,6 +206,7 @@ class QueueLength:
                         room += 1
                     room_bytes += self._sizes.of([(first + index, 1)])
                 expiry.discard(entry, dropped, Reason.MAX_LENGTH)
+                self._overflowed(dropped.bit_count(), self.messages)
                 self._head = kept[0][0] if kept else first
                 if room >= 0 and room_bytes >= 0:
                     return
@@ -198,3 +219,7 @@ class QueueLength:
         returned = [one.first_ordinal for one in dispatcher.waiting.entries.values()]
         returned += [one.ordinal for one in dispatcher.sender.redeliveries]
         return max(min([self._head, *returned]), self._subscription.cursor.floor)
+
+
+def _limits_of(rules: QueueRules) -> tuple[int | None, int | None]:
+    return rules.max_length, rules.max_length_bytes

@@ -49,6 +49,7 @@ class LinkedConsumer:
     session: ConsumerSession
     attach: Attach
     limit: int = 0
+    last_delivery_ms: int = 0
 
 
 class OwnedQueue:
@@ -69,13 +70,13 @@ class OwnedQueue:
         self.clock = context.clock
         self.check_no_schema = context.check_no_schema
         self._level = context.level
-        self._namespace = f"{name.tenant}/{name.namespace}"
+        self.namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
         self.length = QueueLength(subscription, host.log, self.current_rules)
         self.length_lock = asyncio.Lock()
         self.dead_letters = ExchangeDeadLetters(
-            host, subscription, self._namespace, self._queue, context
+            host, subscription, self.namespace, self._queue, context
         )
         self.sessions: dict[LinkSession, None] = {}
         self.linked_sessions = 0
@@ -132,11 +133,11 @@ class OwnedQueue:
 
     async def current_rules(self) -> QueueRules:
         """Wait for a lease, and return the rules. They are current until the next `await` (Q7)."""
-        self._adopt((await self._owners.topology(self._namespace)).policies)
+        self._adopt((await self._owners.topology(self.namespace)).policies)
         return self._queue.rules
 
     def _current_overrides(self) -> QueueOverrides:
-        self._adopt(self._owners.current_policies(self._namespace))
+        self._adopt(self._owners.current_policies(self.namespace))
         return self._overrides
 
     def _adopt(self, policies: Policies | None) -> None:
@@ -225,7 +226,7 @@ class OwnedQueue:
     def maintain(self) -> None:
         """Check the rules, and keep the link to the coordinator open while there are consumers."""
         if self.consumers:  # they may wait for the dead letters of queues that are not loaded
-            self._owners.keep_following(self._namespace)
+            self._owners.keep_following(self.namespace)
         self.wake()
 
     # --- consumers
@@ -236,9 +237,18 @@ class OwnedQueue:
         return len(self._consumers) + len(self.subscription.consumers) - self.linked_sessions
 
     @property
-    def attached(self) -> list[Attach]:
-        """The requests of the links' consumers. With a single active consumer, that is first."""
-        return [one.attach for one in self._consumers]
+    def attached(self) -> list[LinkedConsumer]:
+        """The consumers of the links. With a single active consumer, that is first."""
+        return [*self._consumers]
+
+    @property
+    def is_delaying(self) -> bool:
+        """Whether its messages only wait to expire into an exchange, as in a queue for retries."""
+        rules = self._queue.rules
+        had_consumer = self._store.own.had_consumer or bool(self.subscription.consumers)
+        if rules.dead_letter_exchange is None or had_consumer:
+            return False
+        return rules.message_ttl is not None or (self._has_deadline and rules.expires is None)
 
     async def before_delivery(self, *, is_consumer: bool) -> None:
         """Durably note that the queue has delivered messages, and whether it has had a consumer.
@@ -378,7 +388,7 @@ class OwnedQueue:
         if not self.consumers:
             self._is_deleting = True
             self.wake()  # in case this call is cancelled
-            await self._owners.delete_queue(self._namespace, self.queue, Conditions())
+            await self._owners.delete_queue(self.namespace, self.queue, Conditions())
 
     # --- timers
 

@@ -247,6 +247,8 @@ class QueueSession:
             )
             if number != GETTER:
                 self._sent_bytes[number] = self._sent_bytes.get(number, 0) + len(one.entry)
+        if (consumer := self._consumers.get(number)) is not None:
+            consumer.last_delivery_ms = self._queue.clock.wall_ms()
         self._session.respond(response)
         self._queue.wake()
 

@@ -471,12 +471,16 @@ class ExchangeRequests:
         """A message that is routed later, without its publisher, can reach any queue."""
         await self._access.check_not_denied(principal, PRODUCE, Resource.named(namespace=namespace))
 
-    def route_now(self, namespace: str, message: Message) -> list[Queue] | None:
+    def route_now(
+        self, namespace: str, message: Message, *, is_mandatory: bool = False
+    ) -> list[Queue] | None:
         """Like `route`, but return None instead of waiting."""
         if (topology := self.router.follower(namespace).current) is None:
             return None
         queues = self._queues_of(topology, message)
-        return self._counted(queues) if self.router.has_room(namespace, queues) else None
+        if not self.router.has_room(namespace, queues):
+            return None
+        return self._counted(namespace, message, queues, is_mandatory)
 
     def route_all_now(
         self, namespace: str, messages: list[Message], size_bytes: int
@@ -499,16 +503,19 @@ class ExchangeRequests:
         self.router.counters.routed += len(messages)
         return [routes[key] for key in keys]
 
-    async def route(self, namespace: str, message: Message) -> list[Queue]:
+    async def route(
+        self, namespace: str, message: Message, *, is_mandatory: bool = False
+    ) -> list[Queue]:
         """Return the queues of a message, once they have room for it.
 
-        While the topology may be outdated, wait (Q1).
+        While the topology may be outdated, wait (Q1). The publisher of a message that
+        `is_mandatory` is told if there is no queue.
         """
         queues = self._queues_of(await self.router.topology(namespace), message)
         if not self.router.has_room(namespace, queues):
             await self.router.until_room(namespace, queues, message.size_bytes)
             queues = self._queues_of(await self.router.topology(namespace), message)
-        return self._counted(queues)
+        return self._counted(namespace, message, queues, is_mandatory)
 
     def _queues_of(self, topology: Topology, message: Message) -> list[Queue]:
         if topology.exchange(message.exchange).internal:
@@ -517,9 +524,12 @@ class ExchangeRequests:
             )
         return topology.route(message.exchange, message)
 
-    def _counted(self, queues: list[Queue]) -> list[Queue]:
+    def _counted(
+        self, namespace: str, message: Message, queues: list[Queue], is_mandatory: bool
+    ) -> list[Queue]:
         self.router.counters.routed += bool(queues) and queues[0] is not MQTT_SESSIONS
-        self.router.counters.unroutable += not queues
+        if not queues:
+            self.router.count_unroutable(namespace, message, is_returned=is_mandatory)
         return queues
 
     def store(
@@ -537,14 +547,23 @@ class ExchangeRequests:
         """
         if "x-death" in message.properties.headers:
             message = as_published(message)
-        offered = partial(self._offered, on_unroutable) if queues[0] is MQTT_SESSIONS else None
+        offered = None
+        if queues[0] is MQTT_SESSIONS:
+            offered = partial(self._offered, namespace, message, on_unroutable)
         self.router.publish(namespace, queues, message, on_done, publisher, on_offered=offered)
 
-    def _offered(self, on_unroutable: Callable[[], None] | None, is_routed: bool) -> None:
+    def _offered(
+        self,
+        namespace: str,
+        message: Message,
+        on_unroutable: Callable[[], None] | None,
+        is_routed: bool,
+    ) -> None:
         self.router.counters.routed += is_routed
-        self.router.counters.unroutable += not is_routed
-        if not is_routed and on_unroutable is not None:
-            on_unroutable()
+        if not is_routed:
+            self.router.count_unroutable(namespace, message, is_returned=bool(on_unroutable))
+            if on_unroutable is not None:
+                on_unroutable()
 
     def store_all(
         self,
@@ -572,7 +591,7 @@ class ExchangeRequests:
         await self.check_publish(principal, namespace, message)
         check_size(len(message.body), await self.open_namespace(principal, namespace))
         async with self.in_time():
-            if queues := await self.route(namespace, message):
+            if queues := await self.route(namespace, message, is_mandatory=True):
                 await self.check_routed(principal, namespace, queues)
                 store = partial(self.store, namespace, [*queues], message)
                 await done(partial(store, on_unroutable=queues.clear))

@@ -250,9 +250,9 @@ class Publishing:
     async def _publish(self, message: Message, is_mandatory: bool) -> None:
         client, queues = self._client, None
         if client.pending_bytes < client.limits.pending_bytes:
-            queues = client.requests.route_now(client.namespace, message)
+            queues = client.requests.route_now(client.namespace, message, is_mandatory=is_mandatory)
         if queues is None:
-            queues = await self._route_when_possible(message)
+            queues = await self._route_when_possible(message, is_mandatory)
         await client.requests.check_routed(client.principal, client.namespace, queues)
         self._published = number = self._published + 1
         if queues:
@@ -273,13 +273,13 @@ class Publishing:
             visible = message.without_bcc()
             self._client.send_message(self._number, visible, Method.BASIC_RETURN, *fields)
 
-    async def _route_when_possible(self, message: Message) -> list[Queue]:
+    async def _route_when_possible(self, message: Message, is_mandatory: bool) -> list[Queue]:
         client = self._client
 
         async def route() -> list[Queue]:
             while client.pending_bytes >= client.limits.pending_bytes:
                 await client.changed.wait()
-            return await client.requests.route(client.namespace, message)
+            return await client.requests.route(client.namespace, message, is_mandatory=is_mandatory)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(BLOCKED_AFTER_S):

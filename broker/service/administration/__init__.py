@@ -31,6 +31,8 @@ Modules, in reading order:
 - `groups`: Kafka's consumer groups and share groups
 - `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
 - `queue_view`: the figures of queues and their consumers, from all brokers
+- `queue_lists`, `local_queues`: lists of queues and unroutable messages, and each broker's part
+- `topologies`: reads exchanges, queues and bindings without loading a topic
 - `definitions`: imports and exports RabbitMQ's definitions
 - `access`: revokes tokens, and lists refused requests
 - `connections`: lists and closes the connections of clients

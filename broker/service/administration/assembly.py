@@ -39,6 +39,7 @@ from broker.service.administration.operation_values import PeerAdministration
 from broker.service.administration.outdated_configs import OutdatedConfigs
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.queue_lists import QueueLists
 from broker.service.administration.queue_view import QueueView
 from broker.service.administration.requests import Administration, AdministrationApi
 from broker.service.administration.resizing import Resizing
@@ -147,6 +148,7 @@ def administration_of(
     permissions = PermissionAdministration(store)
     patterns = PatternAdministration(store, broker.parts.site.level)
     exchanges = ExchangeAdministration(broker.exchanges, catalog)
+    queues = QueueLists(broker, store, routing, tenants)
     labels = LabelAdministration(store, broker.parts.site.level)
     services = Services(broker, store, tenants, permissions, patterns, labels, users, exchanges)
     api = AdministrationApi(
@@ -175,7 +177,14 @@ def administration_of(
         RoutedTrace(routing, catalog, search, clock),
         cluster,
         Diagnosis(
-            broker, routing, topics.topics, cluster, OutdatedConfigs(broker, store), limits, groups
+            broker,
+            routing,
+            topics.topics,
+            cluster,
+            OutdatedConfigs(broker, store),
+            limits,
+            groups,
+            queues,
         ),
         broker.schemas,
         broker.subjects,
@@ -186,6 +195,7 @@ def administration_of(
         broker.transaction_router,
         exchanges,
         QueueView(broker.exchanges, routing),
+        queues,
         DefinitionsImporter(services),
         DefinitionsExporter(services),
         RoutedHalfMessages(routing),

@@ -13,11 +13,12 @@ from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.local_inspection import MAX_SUSPECTS
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
+from broker.service.administration.queue_lists import QueueLists, sum_of_unroutable
 from broker.service.administration.routed import RoutedTopics
 from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
-from broker.service.doctor import group_rules, server_rules, topic_rules
+from broker.service.doctor import group_rules, queue_rules, server_rules, topic_rules
 from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
@@ -47,8 +48,10 @@ class Diagnosis:
         outdated: OutdatedConfigs,
         limits: AdministeredLimits,
         groups: GroupListing,
+        queues: QueueLists,
     ) -> None:
         self._groups = groups
+        self._queues = queues
         self._limits = limits
         self._broker = broker
         self._routing = routing
@@ -91,8 +94,11 @@ class Diagnosis:
                 len(one.topics) >= MAX_SUSPECTS for one in reports
             )
             found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
-        found = worst_first(group_rules.without_effects(found))
+        found = [*group_rules.without_effects(found)]
+        for unroutable in sum_of_unroutable(one.unroutable for one in reports):
+            found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
         found = _without_explained(found, [x for report in reports for x in report.findings])
+        found = worst_first(await self._queues.as_queues(found, silent))
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:
             what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"

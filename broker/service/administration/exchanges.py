@@ -6,6 +6,7 @@ Unlike AMQP, it refuses unknown arguments and the removal of what does not exist
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import astuple
 from hashlib import sha256
@@ -22,7 +23,7 @@ from broker.features.queues.requests import (
 )
 from broker.features.queues.routing.message import MAX_TTL_MS, Message, properties_of
 from broker.features.queues.routing.names import named_topic, queue_topic
-from broker.features.queues.routing.policies import Defaults, Policy
+from broker.features.queues.routing.policies import Defaults, Policies, Policy
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import MQTT_SESSIONS, Binding, Exchange, Queue
@@ -37,12 +38,14 @@ from magnetar.admin.exchange_values import (
     QueueDefaults,
     QueueInfo,
     QueuePolicy,
-    QueueStats,
 )
 from magnetar.argument_range import check_range
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound, TopicNotFound
+from magnetar.runtime.clock import yield_to_loop
 
 PAGE_ITEMS: Final = 500
+MATCHES_PER_TURN: Final = 2_000
+"""The number of names to compare with a pattern before yielding to the event loop."""
 
 Item = TypeVar("Item")
 
@@ -78,20 +81,20 @@ class ExchangeAdministration:
     async def exchanges(self, namespace: str, page: str = "") -> tuple[list[ExchangeInfo], str]:
         topology = await self._topology(namespace)
         found, following = _page(topology.exchanges.values(), lambda one: [one.name], page)
-        return [*map(_exchange_info, found)], following
+        return [*map(exchange_info, found)], following
 
     async def queues(self, namespace: str, page: str = "") -> tuple[list[QueueInfo], str]:
         topology = await self._topology(namespace)
         active = filter(None, map(topology.active, topology.queues))
         found, following = _page(active, lambda one: [one.name], page)
-        return [_queue_info(namespace, one) for one in found], following
+        return [queue_info(namespace, one) for one in found], following
 
     async def bindings(self, namespace: str, page: str = "") -> tuple[list[BindingInfo], str]:
         found, following = _page((await self._topology(namespace)).bindings(), _binding_key, page)
-        return [*map(_binding_info, found)], following
+        return [*map(binding_info, found)], following
 
     async def exchange(self, namespace: str, name: str) -> ExchangeInfo:
-        return _exchange_info((await self._stored(namespace)).exchange(name))
+        return exchange_info((await self._stored(namespace)).exchange(name))
 
     async def create_exchange(
         self, namespace: str, info: ExchangeInfo, *, dry_run: bool = False
@@ -131,12 +134,7 @@ class ExchangeAdministration:
 
     async def route(self, namespace: str, exchange: str, key: str, headers: Table) -> list[str]:
         """Return the queues that a message would reach, after its delay if it has one."""
-        short_string(key)
-        message = Message(exchange, key, properties_of(headers), b"")
-        topology = await self._topology(namespace)
-        topology.exchange(exchange)
-        routed = topology.route(exchange, message, is_due=True)
-        return sorted(one.name for one in routed if one is not MQTT_SESSIONS)
+        return route_in(await self._topology(namespace), exchange, key, headers)
 
     async def publish(
         self,
@@ -154,11 +152,6 @@ class ExchangeAdministration:
         message = Message(exchange, key, properties_of(headers, priority, ttl_ms), payload)
         queues = await self._requests.publish(require_principal(), namespace, message)
         return sorted(one.name for one in queues)
-
-    async def queue(self, namespace: str, name: str) -> QueueStats:
-        queue = (await self._stored(namespace)).queue(name)
-        counts = await self._requests.inspect(require_principal(), namespace, queue)
-        return QueueStats(_queue_info(namespace, queue), *counts)
 
     async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
         arguments = _known(info.arguments, QUEUE_ARGUMENTS)
@@ -198,10 +191,9 @@ class ExchangeAdministration:
             require_principal(), namespace, name, if_unused=if_unused, if_empty=if_empty
         )
 
-    async def policies(self, namespace: str) -> list[QueuePolicy]:
+    async def policies(self, namespace: str, *, with_matches: bool = False) -> list[QueuePolicy]:
         """Return the policies and then the operator policies, each sorted by name."""
-        by_key = (await self._topology(namespace)).policies.by_key
-        return [_policy_info(by_key[key]) for key in sorted(by_key)]
+        return await policies_in(await self._topology(namespace), with_matches=with_matches)
 
     async def set_policy(
         self, namespace: str, policy: QueuePolicy, *, dry_run: bool = False
@@ -231,11 +223,37 @@ class ExchangeAdministration:
         await call(require_principal(), namespace, Defaults(*astuple(defaults)))
 
 
-def _policy_info(one: Policy) -> QueuePolicy:
-    definition = {**one.table}
-    return QueuePolicy(
-        one.name, one.pattern, definition, one.apply_to, one.priority, one.is_operator
-    )
+def route_in(
+    topology: Topology, exchange: str, key: str, headers: Table, tried: set[str] | None = None
+) -> list[str]:
+    """Return the sorted queues of a message, and add the exchanges on its way to `tried`."""
+    short_string(key)
+    message = Message(exchange, key, properties_of(headers), b"")
+    topology.exchange(exchange)
+    routed = topology.route(exchange, message, is_due=True, tried=tried)
+    return sorted(one.name for one in routed if one is not MQTT_SESSIONS)
+
+
+async def policies_in(
+    topology: Topology, *, with_matches: bool, policies: Policies | None = None
+) -> list[QueuePolicy]:
+    """Return the topology's policies, or these, in order. `with_matches` counts their queues."""
+    policies = policies or topology.policies
+    by_key, matches = policies.by_key, Counter[tuple[bool, str]]()
+    if with_matches and by_key:
+        per_turn = max(MATCHES_PER_TURN // len(by_key), 1)
+        for number, queue in enumerate(filter(None, map(topology.active, [*topology.queues])), 1):
+            matched = queue.under(policies).matched
+            matches[False, matched.policy] += 1
+            matches[True, matched.operator_policy] += 1
+            if number % per_turn == 0:
+                await yield_to_loop()
+    return [_policy_info(by_key[key], matches[key]) for key in sorted(by_key)]
+
+
+def _policy_info(one: Policy, matched_queues: int) -> QueuePolicy:
+    rules = one.pattern, {**one.table}, one.apply_to, one.priority
+    return QueuePolicy(one.name, *rules, one.is_operator, matched_queues)
 
 
 def _page(
@@ -279,20 +297,20 @@ def json_value(value: Any) -> Any:
     return str(value)
 
 
-def _exchange_info(one: Exchange) -> ExchangeInfo:
+def exchange_info(one: Exchange) -> ExchangeInfo:
     arguments = json_value(decode_table(one.arguments))
     flags = one.durable, one.auto_delete, one.internal
     return ExchangeInfo(one.name, one.type, *flags, arguments, one.matched.policy)
 
 
-def _queue_info(namespace: str, one: Queue) -> QueueInfo:
+def queue_info(namespace: str, one: Queue) -> QueueInfo:
     arguments, topic = json_value(decode_table(one.arguments)), queue_topic(namespace, one).full
     declared = one.name, one.durable, one.auto_delete, arguments, bool(one.holder)
     policy, operator_policy, definition = one.matched
     return QueueInfo(*declared, topic, policy, operator_policy, {**definition})
 
 
-def _binding_info(one: Binding) -> BindingInfo:
+def binding_info(one: Binding) -> BindingInfo:
     arguments = json_value(decode_table(one.arguments))
     return BindingInfo(one.source, one.destination, one.routing_key, arguments, one.to_exchange)
 

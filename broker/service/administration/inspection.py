@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from broker.service.administration.groups.values import GroupInspection
+from broker.service.administration.local_queues import FiguresReport
 from broker.service.administration.search.values import (
     PartitionMatches,
     SearchPosition,
@@ -14,6 +15,7 @@ from broker.service.administration.search.values import (
 )
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.usage import TopicUsage
+from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding, MessageTrace
 from magnetar.admin.topic_values import TopicStats
 from magnetar.admin.values import Refusal
@@ -56,6 +58,7 @@ class Symptoms:
     refusals: tuple[Refusal, ...] = ()
     findings: tuple[Finding, ...] = ()
     """What the broker's features know, and the statistics of topics do not show."""
+    unroutable: tuple[UnroutableMessages, ...] = ()
 
 
 class Inspection(Protocol):
@@ -78,6 +81,12 @@ class Inspection(Protocol):
         `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`. A topic's full name selects that topic if
         it is loaded here; release 0.3 then lists nothing.
         """
+
+    async def queue_figures(self, prefix: str) -> FiguresReport:
+        """Like `usage`, for queues. Only brokers and superusers may call it."""
+
+    async def unroutable(self, namespace: str) -> list[UnroutableMessages]:
+        """Return the broker's counts of unroutable messages in a namespace, or in all."""
 
     async def symptoms(self, topic: str) -> Symptoms:
         """List the symptoms, without loading any topic. For one `topic`, list only its refusals."""

@@ -19,6 +19,7 @@ from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from broker.service.administration.local_devices import LocalDevices
+from broker.service.administration.local_queues import FiguresReport, LocalQueues, is_delaying
 from broker.service.administration.local_trace import LocalTrace
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
@@ -29,6 +30,7 @@ from broker.service.administration.search.values import (
 )
 from broker.service.administration.stats import topic_stats, unloaded_stats
 from broker.service.broker import Broker
+from broker.service.doctor.findings import NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
 from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
@@ -36,6 +38,7 @@ from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.topic import Topic
+from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, TopicStats
 from magnetar.admin.values import Refusal
@@ -70,6 +73,7 @@ class LocalInspection:
         self._pace = SearchPace(clock, broker.settings.limits.administration.search_share)
         self._trace = LocalTrace(broker, store)
         self.groups = LocalGroups(broker)
+        self._queues = LocalQueues(broker, store)
 
     async def search(
         self, topic: str, query: SearchQuery, position: SearchPosition, max_messages: int
@@ -106,6 +110,12 @@ class LocalInspection:
         members = await self.groups.members_by_topic(prefix)
         return UsageReport(rows, broker.inventory.complete, members)
 
+    async def queue_figures(self, prefix: str) -> FiguresReport:
+        return await self._queues.figures(prefix)
+
+    async def unroutable(self, namespace: str) -> list[UnroutableMessages]:
+        return await self._queues.unroutable(namespace)
+
     async def symptoms(self, topic: str) -> Symptoms:
         broker, refusals = self._broker, await self._refusals(topic)
         findings = tuple(await self._findings(topic))
@@ -132,7 +142,8 @@ class LocalInspection:
         worst = heapq.nlargest(MAX_SUSPECTS, ranked, key=lambda one: one[0])
         stats = await asyncio.gather(*(self._stats(one) for _, one in worst))
         certain = sum(rank[0] >= _UNATTENDED for rank, _ in ranked)
-        return Symptoms(tuple(stats), max(certain - MAX_SUSPECTS, 0), refusals, findings)
+        omitted, unroutable = max(certain - MAX_SUSPECTS, 0), tuple(await self.unroutable(""))
+        return Symptoms(tuple(stats), omitted, refusals, findings, unroutable)
 
     async def _findings(self, topic: str) -> list[Finding]:
         """Return what this broker's features know about one topic, or about all.
@@ -142,7 +153,14 @@ class LocalInspection:
         found: list[Finding] = []
         found += await LocalDevices(self._broker).findings(topic, MAX_SUSPECTS)
         found += await self.groups.findings(topic, MAX_SUSPECTS)
+        found += await self._of_queues(topic)
         return found
+
+    async def _of_queues(self, topic: str) -> list[Finding]:
+        registry = self._broker.registry
+        loaded = filter(None, [registry.get(topic)]) if topic else registry.all()
+        found = await self._queues.findings(_visible(loaded, "", self._broker.access), MAX_SUSPECTS)
+        return [one for one in found if topic or one.severity != NOTE]
 
     async def _stats(self, topic: Suspect) -> TopicStats:
         """Return the statistics that the rules use."""
@@ -198,6 +216,7 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
     Among topics with consumers, the oldest backlog wins, so that busy topics hide no stuck one.
     """
     behind = [one for one in topic.state.subscriptions.values() if one.backlog_messages]
+    behind = [one for one in behind if not is_delaying(topic, one)]
     backlog = sum(one.backlog_messages for one in behind)
     links = topic.replication.peers() if topic.policies.replication_clusters else ()
     if (

@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple
 
-from broker.access.context import require_principal
+from broker.access.context import acting_as, require_principal
+from broker.access.rules import Resource
+from broker.api.requests import SYSTEM
 from broker.features.queues.requests import ExchangeRequests
 from broker.features.queues.routing.names import queue_topic
-from broker.features.queues.routing.values import SUBSCRIPTION, Queue
+from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueCounts
+from broker.service.administration.exchanges import queue_info
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
 from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.abridge import quoted
+from magnetar.admin.exchange_values import QueueStats
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceNotFound, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 
@@ -43,14 +48,37 @@ class QueueView:
     async def one(self, namespace: str, queue: Queue) -> ListedQueue:
         """Return a queue's current figures. This loads its topic, but is no use of the queue."""
         counts = await self._requests.inspect(require_principal(), namespace, queue)
+        return ListedQueue(namespace, queue, await self._usage(namespace, queue, counts))
 
-        async def ask(owner: Owner, topic: str) -> ListedQueue:
+    async def stats(self, namespace: str, name: str) -> QueueStats:
+        """Like `one`, in the type of the admin API. Raises ResourceNotFound."""
+        principal = require_principal()
+        queue = (await self._requests.stored_topology(principal, namespace)).queue(name)
+        counts = await self._requests.inspect(principal, namespace, queue)
+        with acting_as(SYSTEM):  # a grant on a temporary queue does not name its topic
+            usage = await self._usage(namespace, queue, counts)
+        attached, tenant = usage.attached, Resource(namespace.partition("/")[0])
+        if not await self._routing.access.allows(principal, "connections.list", tenant):
+            attached = tuple(replace(one, connection="") for one in attached)
+        return QueueStats(
+            queue_info(namespace, queue),
+            usage.ready,
+            usage.consumers,
+            counts.dead_letter_problem,
+            usage.unacknowledged,
+            usage.incoming.messages_per_second,
+            usage.outgoing.messages_per_second,
+            attached,
+        )
+
+    async def _usage(self, namespace: str, queue: Queue, counts: QueueCounts) -> QueueUsage:
+        async def ask(owner: Owner, topic: str) -> QueueUsage:
             for row in (await owner.inspection.usage(topic)).topics:
                 if row.queue is not None:
-                    return ListedQueue(namespace, queue, row.queue)
+                    return row.queue
             stats = await owner.topics.stats(topic)  # release 0.3 has only these
             own = [one for one in stats.subscriptions if one.name == SUBSCRIPTION]
-            usage = QueueUsage(
+            return QueueUsage(
                 counts.messages,
                 sum(one.unacknowledged_messages for one in own),
                 counts.consumers,
@@ -58,7 +86,6 @@ class QueueView:
                 own[0].outgoing if own else stats.outgoing,
                 owner=stats.owner,
             )
-            return ListedQueue(namespace, queue, usage)
 
         async with self._requests.in_time():
             return await self._routing.at_owner(queue_topic(namespace, queue), ask)
@@ -74,7 +101,7 @@ class QueueView:
         """
         if not queues:
             return []
-        rows = await self._rows(_shared_prefix({namespace for namespace, _ in queues}))
+        rows = await self._rows(shared_prefix({namespace for namespace, _ in queues}))
         found, loaded, unloaded = [], list[int](), list[int]()
         for index, (namespace, queue) in enumerate(queues):
             row = rows.get(queue_topic(namespace, queue).full, _UNKNOWN)
@@ -113,7 +140,8 @@ class QueueView:
         return {row.name: row for row in sorted(rows, key=lambda row: row.loaded)}
 
 
-def _shared_prefix(namespaces: set[str]) -> str:
+def shared_prefix(namespaces: set[str]) -> str:
+    """Return the longest prefix of topics, a namespace or a tenant, that covers the namespaces."""
     for names in (namespaces, {one.partition("/")[0] for one in namespaces}):
         if len(names) == 1:
             return f"{min(names)}/"

@@ -34,6 +34,7 @@ from broker.service.administration.half_messages import RoutedHalfMessages
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.queue_lists import QueueLists
 from broker.service.administration.queue_view import QueueView
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routed_trace import RoutedTrace
@@ -100,6 +101,7 @@ class AdministrationApi:
     transaction_router: TransactionRouter
     exchanges: ExchangeAdministration
     queue_view: QueueView
+    queue_lists: QueueLists
     importer: DefinitionsImporter
     exporter: DefinitionsExporter
     half_messages: RoutedHalfMessages

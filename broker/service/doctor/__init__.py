@@ -10,5 +10,6 @@ statistics.
 - `subscription_rules`: why consumers get no messages
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `group_rules`: why Kafka's consumer groups are behind
+- `queue_rules`: why queues grow, and why messages reach no queue
 - `hold_rules`: clients and features that hold messages too long
 """

@@ -8,25 +8,13 @@ from typing import NamedTuple
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.queues.feature import Queues
+from broker.features.queues.owned_queue import LinkedConsumer
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.topic.topic import Topic
+from magnetar.admin.exchange_values import QueueConsumer
 from magnetar.admin.topic_values import ReplicationStats, Traffic
 from magnetar.dead_letter import REDRIVE
 from metadata.unloaded_state import UnloadedState
-
-
-@dataclass(frozen=True, slots=True)
-class QueueConsumer:
-    """An AMQP consumer of a queue. `connection` is empty if its broker runs release 0.3."""
-
-    name: str
-    connection: str
-    channel: int
-    prefetch: int
-    no_ack: bool
-    exclusive: bool
-    priority: int
-    active: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,20 +96,18 @@ def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:
         topic.publishing.traffic.read(now_s),
         dispatcher.traffic.read(now_s),
         tuple(
-            QueueConsumer(
-                one.name,
-                one.connection,
-                one.channel,
-                one.prefetch,
-                one.no_ack,
-                one.exclusive,
-                one.priority,
-                active=not (number and queue.rules.single_active_consumer),
-            )
+            _consumer(one, is_active=not (number and queue.rules.single_active_consumer))
             for number, one in enumerate(queue.attached)
         ),
         owner,
     )
+
+
+def _consumer(consumer: LinkedConsumer, *, is_active: bool) -> QueueConsumer:
+    one = consumer.attach
+    asked = one.name, one.connection, one.channel, one.prefetch, one.no_ack, one.exclusive
+    held = consumer.session.unacknowledged
+    return QueueConsumer(*asked, one.priority, is_active, held, consumer.last_delivery_ms)
 
 
 def _unloaded_queue(state: UnloadedState) -> QueueUsage | None:

@@ -5,8 +5,11 @@ The field names must match those in `admin.proto`, because the `codec` module co
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
+
+from magnetar.admin.pages import PageInfo
 
 EXCHANGE_ARGUMENTS: Final = ("alternate-exchange", "hash-header", "hash-property", "x-delayed-type")
 """The arguments that an exchange can have."""
@@ -100,6 +103,73 @@ class QueueInfo:
 
 
 @dataclass(frozen=True, slots=True)
+class QueueSummary(QueueInfo):
+    """A queue in a list. It has the attributes of `QueueInfo` too.
+
+    Attributes:
+        namespace: Its namespace, as `tenant/namespace`.
+        known: False if the figures are 0 only because no broker has them, such as after a crash
+            of the queue's owner. `Queues.get` loads the queue and counts it.
+        ready: The number of messages that wait for a consumer.
+        unacknowledged: The number of messages that consumers hold.
+        consumers: The number of consumers.
+        incoming_per_second: The rate of stored messages over the last minute.
+        outgoing_per_second: The rate of deliveries over the last minute.
+    """
+
+    namespace: str = ""
+    known: bool = False
+    ready: int = 0
+    unacknowledged: int = 0
+    consumers: int = 0
+    incoming_per_second: float = 0.0
+    outgoing_per_second: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class QueuePage:
+    """One page of a list of queues.
+
+    Attributes:
+        queues: The queues.
+        page: The size of the whole list, and the brokers whose figures or queues are missing.
+    """
+
+    queues: tuple[QueueSummary, ...]
+    page: PageInfo
+
+
+@dataclass(frozen=True, slots=True)
+class QueueConsumer:
+    """An AMQP consumer of a queue.
+
+    Attributes:
+        name: Its consumer tag.
+        connection: The id of its connection. It is empty if the caller may not list connections,
+            or the consumer's broker runs release 0.3.
+        channel: The number of its channel.
+        prefetch: How many unacknowledged messages it may hold. 0 means no limit of its own.
+        no_ack: Whether a message counts as acknowledged once it is sent.
+        exclusive: Whether it keeps other consumers out.
+        priority: Its argument `x-priority`.
+        active: False while it waits for the single active consumer to leave.
+        unacknowledged: The number of messages that it holds.
+        last_delivery_ms: When it last got a message, in milliseconds since 1970, or 0.
+    """
+
+    name: str
+    connection: str
+    channel: int
+    prefetch: int
+    no_ack: bool
+    exclusive: bool
+    priority: int
+    active: bool
+    unacknowledged: int = 0
+    last_delivery_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class QueueStats:
     """A queue with its current counts.
 
@@ -108,12 +178,59 @@ class QueueStats:
         messages: The number of messages that wait for a consumer.
         consumers: The number of consumers.
         dead_letter_problem: Why dead letters cannot be published now, or empty.
+        unacknowledged: The number of messages that consumers hold.
+        incoming_per_second: The rate of stored messages over the last minute.
+        outgoing_per_second: The rate of deliveries over the last minute.
+        attached: Those consumers that use AMQP.
     """
 
     queue: QueueInfo
     messages: int = 0
     consumers: int = 0
     dead_letter_problem: str = ""
+    unacknowledged: int = 0
+    incoming_per_second: float = 0.0
+    outgoing_per_second: float = 0.0
+    attached: tuple[QueueConsumer, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class UnroutableMessages:
+    """The messages of one exchange that reached no queue, since the brokers started.
+
+    Attributes:
+        namespace: The namespace, as `tenant/namespace`.
+        exchange: The exchange to which they were published.
+        messages: Their number.
+        returned_messages: How many of them their publisher was told of, because they were
+            `mandatory` or came through the SDK or REST.
+        last_time_ms: When the last one came, in milliseconds since 1970.
+        routing_keys: The last five different routing keys, the newest first.
+        unmatched_keys: Those of them whose last message would still reach no queue.
+        is_expected: Whether this is normal, because the exchange serves only connected clients.
+    """
+
+    namespace: str
+    exchange: str
+    messages: int = 0
+    returned_messages: int = 0
+    last_time_ms: int = 0
+    routing_keys: tuple[str, ...] = ()
+    unmatched_keys: tuple[str, ...] = ()
+    is_expected: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class UnroutableList:
+    """The exchanges that have had unroutable messages.
+
+    Attributes:
+        exchanges: The counts of each exchange, the newest first.
+        unanswered: For each broker whose counts are missing, its id and the reason.
+    """
+
+    exchanges: tuple[UnroutableMessages, ...] = ()
+    unanswered: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +245,7 @@ class QueuePolicy:
         apply_to: `all`, `queues`, `classic_queues`, `quorum_queues`, `exchanges` or `streams`.
         priority: Of the matching policies, only the one with the highest priority applies.
         is_operator: Whether it is an operator policy, which sets limits in addition to a policy.
+        matched_queues: In a list of policies, the number of queues to which it applies.
     """
 
     name: str
@@ -136,6 +254,7 @@ class QueuePolicy:
     apply_to: str = "all"
     priority: int = 0
     is_operator: bool = False
+    matched_queues: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from magnetar.admin.codec import read, table_text
-from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES, BindingInfo, ExchangeInfo
+from magnetar.admin.exchange_values import (
+    MAX_DEFINITIONS_BYTES,
+    BindingInfo,
+    ExchangeInfo,
+    UnroutableList,
+)
 from magnetar.admin.topology_pages import NAMESPACE, all_pages
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument, OperationTimeout
@@ -222,6 +227,19 @@ class Exchanges:
             headers=table_text(headers),
         )
         return tuple((await invoke(self._transport, "RouteMessage", request, pb.NamesReply)).names)
+
+    async def unroutable(self, *, namespace: str = "") -> UnroutableList:
+        """Count the messages that reached no queue, per exchange, since the brokers started.
+
+        Args:
+            namespace: Only the exchanges of this namespace, as `tenant/namespace`.
+
+        Returns:
+            The counts and the last routing keys of those exchanges that the caller may bind.
+        """
+        request = pb.ListUnroutableRequest(namespace=namespace)
+        reply = await invoke(self._transport, "ListUnroutable", request, pb.UnroutableReply)
+        return read(UnroutableList, reply)
 
     async def import_definitions(
         self,

@@ -5,8 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from magnetar.admin.codec import fill, read, table_text
-from magnetar.admin.exchange_values import QueueDefaults, QueueInfo, QueuePolicy, QueueStats
+from magnetar.admin.codec import fill, page_message, read, table_text
+from magnetar.admin.exchange_values import (
+    QueueDefaults,
+    QueueInfo,
+    QueuePage,
+    QueuePolicy,
+    QueueStats,
+)
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.topology_pages import NAMESPACE, all_pages
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
@@ -33,8 +40,33 @@ class Queues:
         """
         return await all_pages(self._transport, "ListQueues", namespace, "queues", QueueInfo)
 
+    async def summaries(
+        self, page: PageRequest | None = None, *, tenant: str = "", namespace: str = ""
+    ) -> QueuePage:
+        """List one page of the cluster's queues with their figures, without loading them.
+
+        Args:
+            page: What to search for in `tenant/namespace/queue`, and which rows to return. The
+                columns are `name`, `namespace`, `ready`, `unacknowledged`, `consumers`, `incoming`
+                and `outgoing`. Default: the first 100 by name.
+            tenant: Only the queues of this tenant.
+            namespace: Only the queues of this namespace, as `tenant/namespace`.
+
+        Returns:
+            The queues in those namespaces that the caller may use.
+
+        Raises:
+            ResourceNotFound: The namespace does not exist.
+            NotSupported: The broker runs release 0.3 or older.
+        """
+        request = pb.ListQueueSummariesRequest(
+            tenant=tenant, namespace=namespace, page=page_message(page or PageRequest())
+        )
+        reply = await invoke(self._transport, "ListQueueSummaries", request, pb.QueueSummariesReply)
+        return read(QueuePage, reply)
+
     async def get(self, name: str, *, namespace: str = NAMESPACE) -> QueueStats:
-        """Return a queue with its numbers of messages and consumers.
+        """Return a queue with its figures and its consumers. This loads it.
 
         Args:
             name: The queue's name.

@@ -259,6 +259,7 @@ class Exchanges(_Blocking[AsyncExchanges]):
     unbind = _blocking(AsyncExchanges.unbind)
     bindings = _blocking(AsyncExchanges.bindings)
     route = _blocking(AsyncExchanges.route)
+    unroutable = _blocking(AsyncExchanges.unroutable)
     import_definitions = _blocking(AsyncExchanges.import_definitions)
     export_definitions = _blocking(AsyncExchanges.export_definitions)
 
@@ -267,6 +268,7 @@ class Queues(_Blocking[AsyncQueues]):
     """The blocking version of `magnetar.admin.queues.Queues`."""
 
     list = _blocking(AsyncQueues.list)
+    summaries = _blocking(AsyncQueues.summaries)
     get = _blocking(AsyncQueues.get)
     create = _blocking(AsyncQueues.create)
     purge = _blocking(AsyncQueues.purge)

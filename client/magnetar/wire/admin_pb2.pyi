@@ -6205,6 +6205,8 @@ class QueueConsumer(_message.Message):
     EXCLUSIVE_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
     ACTIVE_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    LAST_DELIVERY_MS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     connection: _builtins.str
     channel: _builtins.int
@@ -6213,6 +6215,8 @@ class QueueConsumer(_message.Message):
     exclusive: _builtins.bool
     priority: _builtins.int
     active: _builtins.bool
+    unacknowledged: _builtins.int
+    last_delivery_ms: _builtins.int
     def __init__(
         self,
         *,
@@ -6224,10 +6228,12 @@ class QueueConsumer(_message.Message):
         exclusive: _builtins.bool = ...,
         priority: _builtins.int = ...,
         active: _builtins.bool = ...,
+        unacknowledged: _builtins.int = ...,
+        last_delivery_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "channel", b"channel", "connection", b"connection", "exclusive", b"exclusive", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "channel", b"channel", "connection", b"connection", "exclusive", b"exclusive", "last_delivery_ms", b"last_delivery_ms", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "unacknowledged", b"unacknowledged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6317,6 +6323,7 @@ class ListSymptomsReply(_message.Message):
     OMITTED_TOPICS_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
+    UNROUTABLE_FIELD_NUMBER: _builtins.int
     omitted_topics: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
@@ -6326,6 +6333,8 @@ class ListSymptomsReply(_message.Message):
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Refusal]: ...
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___Finding]: ...
+    @_builtins.property
+    def unroutable(self) -> _containers.RepeatedCompositeFieldContainer[Global___UnroutableMessages]: ...
     def __init__(
         self,
         *,
@@ -6334,10 +6343,11 @@ class ListSymptomsReply(_message.Message):
         omitted_topics: _builtins.int = ...,
         refusals: _abc.Iterable[Global___Refusal] | None = ...,
         findings: _abc.Iterable[Global___Finding] | None = ...,
+        unroutable: _abc.Iterable[Global___UnroutableMessages] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "findings", b"findings", "omitted_topics", b"omitted_topics", "refusals", b"refusals", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "findings", b"findings", "omitted_topics", b"omitted_topics", "refusals", b"refusals", "topics", b"topics", "unroutable", b"unroutable"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -8877,11 +8887,20 @@ class QueueStats(_message.Message):
     MESSAGES_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_PROBLEM_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    ATTACHED_FIELD_NUMBER: _builtins.int
     messages: _builtins.int
     consumers: _builtins.int
     dead_letter_problem: _builtins.str
+    unacknowledged: _builtins.int
+    incoming_per_second: _builtins.float
+    outgoing_per_second: _builtins.float
     @_builtins.property
     def queue(self) -> Global___QueueInfo: ...
+    @_builtins.property
+    def attached(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueConsumer]: ...
     def __init__(
         self,
         *,
@@ -8889,14 +8908,331 @@ class QueueStats(_message.Message):
         messages: _builtins.int = ...,
         consumers: _builtins.int = ...,
         dead_letter_problem: _builtins.str = ...,
+        unacknowledged: _builtins.int = ...,
+        incoming_per_second: _builtins.float = ...,
+        outgoing_per_second: _builtins.float = ...,
+        attached: _abc.Iterable[Global___QueueConsumer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumers", b"consumers", "dead_letter_problem", b"dead_letter_problem", "messages", b"messages", "queue", b"queue"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "consumers", b"consumers", "dead_letter_problem", b"dead_letter_problem", "incoming_per_second", b"incoming_per_second", "messages", b"messages", "outgoing_per_second", b"outgoing_per_second", "queue", b"queue", "unacknowledged", b"unacknowledged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___QueueStats: _TypeAlias = QueueStats  # noqa: Y015
+
+@_typing.final
+class QueueSummary(_message.Message):
+    """It begins with the fields of QueueInfo."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    DURABLE_FIELD_NUMBER: _builtins.int
+    AUTO_DELETE_FIELD_NUMBER: _builtins.int
+    ARGUMENTS_FIELD_NUMBER: _builtins.int
+    EXCLUSIVE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    OPERATOR_POLICY_FIELD_NUMBER: _builtins.int
+    POLICY_DEFINITION_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    KNOWN_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    durable: _builtins.bool
+    auto_delete: _builtins.bool
+    arguments: _builtins.str
+    exclusive: _builtins.bool
+    topic: _builtins.str
+    policy: _builtins.str
+    operator_policy: _builtins.str
+    policy_definition: _builtins.str
+    namespace: _builtins.str
+    known: _builtins.bool
+    ready: _builtins.int
+    unacknowledged: _builtins.int
+    consumers: _builtins.int
+    incoming_per_second: _builtins.float
+    outgoing_per_second: _builtins.float
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        durable: _builtins.bool = ...,
+        auto_delete: _builtins.bool = ...,
+        arguments: _builtins.str = ...,
+        exclusive: _builtins.bool = ...,
+        topic: _builtins.str = ...,
+        policy: _builtins.str = ...,
+        operator_policy: _builtins.str = ...,
+        policy_definition: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        known: _builtins.bool = ...,
+        ready: _builtins.int = ...,
+        unacknowledged: _builtins.int = ...,
+        consumers: _builtins.int = ...,
+        incoming_per_second: _builtins.float = ...,
+        outgoing_per_second: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "auto_delete", b"auto_delete", "consumers", b"consumers", "durable", b"durable", "exclusive", b"exclusive", "incoming_per_second", b"incoming_per_second", "known", b"known", "name", b"name", "namespace", b"namespace", "operator_policy", b"operator_policy", "outgoing_per_second", b"outgoing_per_second", "policy", b"policy", "policy_definition", b"policy_definition", "ready", b"ready", "topic", b"topic", "unacknowledged", b"unacknowledged"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueSummary: _TypeAlias = QueueSummary  # noqa: Y015
+
+@_typing.final
+class ListQueueSummariesRequest(_message.Message):
+    """Without tenant and namespace, it lists all queues that the caller may see."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    namespace: _builtins.str
+    @_builtins.property
+    def page(self) -> Global___PageRequest: ...
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page: Global___PageRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "page", b"page", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListQueueSummariesRequest: _TypeAlias = ListQueueSummariesRequest  # noqa: Y015
+
+@_typing.final
+class QueueSummariesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    QUEUES_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueSummary]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        queues: _abc.Iterable[Global___QueueSummary] | None = ...,
+        page: Global___PageInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page", "queues", b"queues"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueSummariesReply: _TypeAlias = QueueSummariesReply  # noqa: Y015
+
+@_typing.final
+class ListQueueFiguresRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
+    """TENANT/ or TENANT/NAMESPACE/. Empty means all topics."""
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        prefix: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListQueueFiguresRequest: _TypeAlias = ListQueueFiguresRequest  # noqa: Y015
+
+@_typing.final
+class QueueFiguresReply(_message.Message):
+    """The lists have one value per topic."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    LOADED_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    complete: _builtins.bool
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def topic(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def loaded(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bool]: ...
+    @_builtins.property
+    def ready(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def unacknowledged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def consumers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def incoming_per_second(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def outgoing_per_second(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        complete: _builtins.bool = ...,
+        topic: _abc.Iterable[_builtins.str] | None = ...,
+        loaded: _abc.Iterable[_builtins.bool] | None = ...,
+        ready: _abc.Iterable[_builtins.int] | None = ...,
+        unacknowledged: _abc.Iterable[_builtins.int] | None = ...,
+        consumers: _abc.Iterable[_builtins.int] | None = ...,
+        incoming_per_second: _abc.Iterable[_builtins.float] | None = ...,
+        outgoing_per_second: _abc.Iterable[_builtins.float] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "consumers", b"consumers", "error", b"error", "incoming_per_second", b"incoming_per_second", "loaded", b"loaded", "outgoing_per_second", b"outgoing_per_second", "ready", b"ready", "topic", b"topic", "unacknowledged", b"unacknowledged"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueueFiguresReply: _TypeAlias = QueueFiguresReply  # noqa: Y015
+
+@_typing.final
+class ListUnroutableRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    """Empty means all namespaces."""
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "namespace", b"namespace"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListUnroutableRequest: _TypeAlias = ListUnroutableRequest  # noqa: Y015
+
+@_typing.final
+class UnroutableMessages(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    EXCHANGE_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    RETURNED_MESSAGES_FIELD_NUMBER: _builtins.int
+    LAST_TIME_MS_FIELD_NUMBER: _builtins.int
+    ROUTING_KEYS_FIELD_NUMBER: _builtins.int
+    UNMATCHED_KEYS_FIELD_NUMBER: _builtins.int
+    IS_EXPECTED_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    exchange: _builtins.str
+    messages: _builtins.int
+    returned_messages: _builtins.int
+    last_time_ms: _builtins.int
+    is_expected: _builtins.bool
+    @_builtins.property
+    def routing_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def unmatched_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        exchange: _builtins.str = ...,
+        messages: _builtins.int = ...,
+        returned_messages: _builtins.int = ...,
+        last_time_ms: _builtins.int = ...,
+        routing_keys: _abc.Iterable[_builtins.str] | None = ...,
+        unmatched_keys: _abc.Iterable[_builtins.str] | None = ...,
+        is_expected: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exchange", b"exchange", "is_expected", b"is_expected", "last_time_ms", b"last_time_ms", "messages", b"messages", "namespace", b"namespace", "returned_messages", b"returned_messages", "routing_keys", b"routing_keys", "unmatched_keys", b"unmatched_keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnroutableMessages: _TypeAlias = UnroutableMessages  # noqa: Y015
+
+@_typing.final
+class UnroutableReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class UnansweredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    EXCHANGES_FIELD_NUMBER: _builtins.int
+    UNANSWERED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def exchanges(self) -> _containers.RepeatedCompositeFieldContainer[Global___UnroutableMessages]: ...
+    @_builtins.property
+    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By broker id."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        exchanges: _abc.Iterable[Global___UnroutableMessages] | None = ...,
+        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "exchanges", b"exchanges", "unanswered", b"unanswered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnroutableReply: _TypeAlias = UnroutableReply  # noqa: Y015
 
 @_typing.final
 class QueuePolicy(_message.Message):
@@ -8908,6 +9244,7 @@ class QueuePolicy(_message.Message):
     APPLY_TO_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
     IS_OPERATOR_FIELD_NUMBER: _builtins.int
+    MATCHED_QUEUES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     pattern: _builtins.str
     definition: _builtins.str
@@ -8915,6 +9252,8 @@ class QueuePolicy(_message.Message):
     apply_to: _builtins.str
     priority: _builtins.int
     is_operator: _builtins.bool
+    matched_queues: _builtins.int
+    """Only in replies."""
     def __init__(
         self,
         *,
@@ -8924,10 +9263,11 @@ class QueuePolicy(_message.Message):
         apply_to: _builtins.str = ...,
         priority: _builtins.int = ...,
         is_operator: _builtins.bool = ...,
+        matched_queues: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["apply_to", b"apply_to", "definition", b"definition", "is_operator", b"is_operator", "name", b"name", "pattern", b"pattern", "priority", b"priority"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apply_to", b"apply_to", "definition", b"definition", "is_operator", b"is_operator", "matched_queues", b"matched_queues", "name", b"name", "pattern", b"pattern", "priority", b"priority"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -569,6 +569,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopologyReply.FromString,
                 _registered_method=True)
+        self.ListQueueSummaries = channel.unary_unary(
+                '/magnetar.v1.Admin/ListQueueSummaries',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListQueueSummariesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.QueueSummariesReply.FromString,
+                _registered_method=True)
+        self.ListQueueFigures = channel.unary_unary(
+                '/magnetar.v1.Admin/ListQueueFigures',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.FromString,
+                _registered_method=True)
+        self.ListUnroutable = channel.unary_unary(
+                '/magnetar.v1.Admin/ListUnroutable',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListUnroutableRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.UnroutableReply.FromString,
+                _registered_method=True)
         self.GetQueue = channel.unary_unary(
                 '/magnetar.v1.Admin/GetQueue',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.QueueRequest.SerializeToString,
@@ -1465,6 +1480,26 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListQueueSummaries(self, request, context):
+        """The queues of many namespaces, with their figures. It loads no topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListQueueFigures(self, request, context):
+        """Between brokers: the figures of the receiver's queues.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListUnroutable(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetQueue(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2265,6 +2300,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListQueues,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopologyRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.TopologyReply.SerializeToString,
+            ),
+            'ListQueueSummaries': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQueueSummaries,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListQueueSummariesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.QueueSummariesReply.SerializeToString,
+            ),
+            'ListQueueFigures': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQueueFigures,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.SerializeToString,
+            ),
+            'ListUnroutable': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUnroutable,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListUnroutableRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.UnroutableReply.SerializeToString,
             ),
             'GetQueue': grpc.unary_unary_rpc_method_handler(
                     servicer.GetQueue,
@@ -5361,6 +5411,87 @@ class Admin:
             '/magnetar.v1.Admin/ListQueues',
             magnetar_dot_wire_dot_admin__pb2.TopologyRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.TopologyReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListQueueSummaries(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListQueueSummaries',
+            magnetar_dot_wire_dot_admin__pb2.ListQueueSummariesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.QueueSummariesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListQueueFigures(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListQueueFigures',
+            magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUnroutable(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListUnroutable',
+            magnetar_dot_wire_dot_admin__pb2.ListUnroutableRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.UnroutableReply.FromString,
             options,
             channel_credentials,
             insecure,

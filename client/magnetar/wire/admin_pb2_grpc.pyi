@@ -189,6 +189,11 @@ class AdminStub:
     ExportDefinitions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]
     PublishToExchange: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]
     ListQueues: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]
+    ListQueueSummaries: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListQueueSummariesRequest, _admin_pb2.QueueSummariesReply]
+    """The queues of many namespaces, with their figures. It loads no topic."""
+    ListQueueFigures: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListQueueFiguresRequest, _admin_pb2.QueueFiguresReply]
+    """Between brokers: the figures of the receiver's queues."""
+    ListUnroutable: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnroutableRequest, _admin_pb2.UnroutableReply]
     GetQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]
     PurgeQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.CountReply]
@@ -406,6 +411,11 @@ class AdminAsyncStub(AdminStub):
     ExportDefinitions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]  # type: ignore[assignment]
     PublishToExchange: _aio.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     ListQueues: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]  # type: ignore[assignment]
+    ListQueueSummaries: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListQueueSummariesRequest, _admin_pb2.QueueSummariesReply]  # type: ignore[assignment]
+    """The queues of many namespaces, with their figures. It loads no topic."""
+    ListQueueFigures: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListQueueFiguresRequest, _admin_pb2.QueueFiguresReply]  # type: ignore[assignment]
+    """Between brokers: the figures of the receiver's queues."""
+    ListUnroutable: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnroutableRequest, _admin_pb2.UnroutableReply]  # type: ignore[assignment]
     GetQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]  # type: ignore[assignment]
     CreateQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     PurgeQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
@@ -1262,6 +1272,29 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.TopologyRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.TopologyReply, _abc.Awaitable[_admin_pb2.TopologyReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListQueueSummaries(
+        self,
+        request: _admin_pb2.ListQueueSummariesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.QueueSummariesReply, _abc.Awaitable[_admin_pb2.QueueSummariesReply]]:
+        """The queues of many namespaces, with their figures. It loads no topic."""
+
+    @_abc_1.abstractmethod
+    def ListQueueFigures(
+        self,
+        request: _admin_pb2.ListQueueFiguresRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.QueueFiguresReply, _abc.Awaitable[_admin_pb2.QueueFiguresReply]]:
+        """Between brokers: the figures of the receiver's queues."""
+
+    @_abc_1.abstractmethod
+    def ListUnroutable(
+        self,
+        request: _admin_pb2.ListUnroutableRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.UnroutableReply, _abc.Awaitable[_admin_pb2.UnroutableReply]]: ...
 
     @_abc_1.abstractmethod
     def GetQueue(

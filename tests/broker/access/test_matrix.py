@@ -36,7 +36,7 @@ ALLOWED = {
     ROLES[1:]: """
         groups.list
         cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
-        definitions.export
+        definitions.export queues.list
         devices.list retained.read retained.delete""",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids

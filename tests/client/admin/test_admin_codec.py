@@ -63,6 +63,8 @@ MESSAGES = {
     "TopicPage": pb.ListTopicsReply,
     "SchedulePage": pb.ListScheduledReply,
     "GroupList": pb.ListGroupsReply,
+    "QueuePage": pb.QueueSummariesReply,
+    "UnroutableList": pb.UnroutableReply,
     "SearchPage": pb.SearchMessagesReply,
 }
 ENVELOPE = {"error"}

@@ -56,11 +56,17 @@ def test_commands(shell: Shell, url):
     for line, part in [
         ("queues get q", "x-max-length=5"),
         ("queues list", "x-max-length=5"),
+        ("queues list --all-namespaces --search DEFAULT/q", "public/default  q"),
+        ("exchanges unroutable", "public/default  h"),
         ("exchanges bindings", "size=2"),
         ("exchanges list", "amq.topic"),
         ("exchanges get h", "headers"),
     ]:
         assert part in shell.text(line)
+    shell.text("queues create empty")
+    assert [one["ready"] for one in shell.json("queues list")] == [0, 1]
+    assert [one["name"] for one in shell.json("queues list --sort=-ready --limit 1")] == ["q"]
+    shell.text("queues delete empty --yes")
     assert "--yes" in str(shell.error("queues purge q"))
     assert shell.text("queues purge q --yes") == "deleted 1 message\n"
     shell.text("exchanges unbind h q --argument size=2")

@@ -6,6 +6,7 @@
 A link outlives its stream. It finds the next owner, and repeats what that has not confirmed.
 
 - `router`: a broker's followers and links.
+- `unroutable`: counts the messages that reached no queue.
 - `queue_locator`: finds the broker to which a link connects.
 - `follower`: a leased copy of a namespace's topology.
 - `queue_link`: the link to one queue.

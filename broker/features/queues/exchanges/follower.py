@@ -48,6 +48,11 @@ class Follower(Link):
     def current(self) -> Topology | None:
         """The topology, or None if it may be outdated. Use it only until the next `await`."""
         self.touch()
+        return self.leased
+
+    @property
+    def leased(self) -> Topology | None:
+        """Like `current`, but this does not keep the link from closing as idle."""
         return self._topology if self._clock.monotonic_s() < self._lease_end_s else None
 
     async def topology(self) -> Topology:

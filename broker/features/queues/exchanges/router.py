@@ -23,6 +23,7 @@ from broker.features.queues.exchanges.follower import Follower, update_request
 from broker.features.queues.exchanges.mqtt_link import MqttSessionsLink
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.queue_locator import QueueLocator
+from broker.features.queues.exchanges.unroutable import UnroutableLog
 from broker.features.queues.routing.deaths import Reason, dead_letter, is_cycle
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.policies import Policies
@@ -56,6 +57,7 @@ class Router:
         self._is_closed = False
         self._dead_lettering: set[asyncio.Task[None]] = set()
         self.counters = RoutingCounters()
+        self.unroutable = UnroutableLog()
         self._pending = ByteBudget(context.limits.pending_bytes)
         """Counts the messages that wait for their queues, once per message."""
 
@@ -81,6 +83,10 @@ class Router:
             if self._is_closed:
                 found.close()
         return found
+
+    def leased_topology(self, namespace: str) -> Topology | None:
+        """Return a namespace's topology if this broker has a lease. This asks for none."""
+        return None if (found := self._followers.get(namespace)) is None else found.leased
 
     def link(self, namespace: str, queue: Queue) -> QueueLink:
         """Return the link to this generation of a queue, creating it on first use."""
@@ -250,6 +256,12 @@ class Router:
     def keep_following(self, namespace: str) -> None:
         """Keep the link to a namespace's coordinator from closing as idle."""
         self.follower(namespace).touch()
+
+    def count_unroutable(self, namespace: str, message: Message, *, is_returned: bool) -> None:
+        """Count a message without a queue. It `is_returned` if its publisher is told so."""
+        self.counters.unroutable += 1
+        now_ms = self._context.clock.wall_ms()
+        self.unroutable.add(namespace, message, now_ms, is_returned=is_returned)
 
     def append(self, namespace: str, queue: Queue, message: Message, on_done: OnDone) -> None:
         """Like `publish`, for one queue and a message that the caller sends until it is stored."""

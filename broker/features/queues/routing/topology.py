@@ -154,10 +154,18 @@ class Topology:
             if not self._to[key]:
                 del self._to[key]
 
-    def route(self, exchange: str, message: Message, *, is_due: bool = False) -> list[Queue]:
+    def route(
+        self,
+        exchange: str,
+        message: Message,
+        *,
+        is_due: bool = False,
+        tried: set[str] | None = None,
+    ) -> list[Queue]:
         """Return each queue that gets the message, once.
 
         A delayed exchange routes to its queue of delayed messages, unless the message `is_due`.
+        The exchanges whose bindings were compared are added to `tried`.
         """
         keys, headers = message.routing_keys, message.properties.headers
         if not exchange and len(keys) == 1:
@@ -189,6 +197,8 @@ class Topology:
                     found[one.destination] = self.queues[one.destination]
             remaining += [one for one in dict.fromkeys(following) if one not in visited]
             visited.update(following)
+        if tried is not None:
+            tried |= visited
         if self.joins_mqtt and JOINED_EXCHANGE in visited:
             found[MQTT_SESSIONS.name] = MQTT_SESSIONS
         return [one for one in found.values() if one is not None]

@@ -62,6 +62,10 @@ class Call:
         """Return a field of the form or query without surrounding spaces, or "" if it is absent."""
         return self.form.get(name, self.query.get(name, "")).strip()
 
+    def verbatim(self, name: str) -> str:
+        """Return a field unchanged. As for `Action.resource`, the query comes before the form."""
+        return self.query.get(name, self.form.get(name, ""))
+
     def number(self, name: str, default: int | None = None, maximum: int = 2**31 - 1) -> int:
         """Return a field that holds a whole number. Raises InvalidArgument."""
         text = self.text(name)
@@ -120,6 +124,8 @@ class Action:
     is_group: bool = False
     private_fields: tuple[str, ...] = ()
     """The fields that stay out of the audit log."""
+    resource: Callable[[Mapping[str, str]], Resource] | None = None
+    """Takes the fields of the form and the query, and returns what `scope` cannot name."""
 
 
 def resource_of(target: Page | Action, query: Mapping[str, str]) -> Resource:

@@ -18,6 +18,7 @@ from broker.access.rules import RULES, Resource
 from broker.api.requests import NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.console import (
+    bindings,
     cluster_pages,
     connect_pages,
     dead_letter_pages,
@@ -26,6 +27,8 @@ from broker.protocols.http.console import (
     group_pages,
     message_pages,
     policy_pages,
+    queue_pages,
+    queue_policy_pages,
     subscription_pages,
     tenant_pages,
     topic_pages,
@@ -49,7 +52,10 @@ _SUBJECTS: Final = (
     group_pages,
     message_pages,
     delayed_pages,
+    queue_pages,
     exchange_pages,
+    bindings,
+    queue_policy_pages,
     dead_letter_pages,
 )
 PAGES: Final[Mapping[str, Page]] = {one.name: one for each in _SUBJECTS for one in each.PAGES}
@@ -201,6 +207,8 @@ class _Request:
         action, is_confirmed = ACTIONS[name], "confirmed" in form
         form = _fields(form["confirmed"]) if is_confirmed else form
         resource = await self._resource(action)
+        if action.resource is not None:
+            resource = action.resource(form | self._query)
 
         def call_with(api: AdministrationApi) -> Call:
             return Call(

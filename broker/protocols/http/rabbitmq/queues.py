@@ -16,8 +16,8 @@ from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route,
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.exchanges import json_value, routing_resource
 from broker.service.administration.queue_view import QUEUES_PER_TURN, ListedQueue
-from broker.service.monitoring.usage import QueueConsumer
 from magnetar.admin.connection_values import ConnectionInfo
+from magnetar.admin.exchange_values import QueueConsumer
 from magnetar.admin.topic_values import Traffic
 from magnetar.runtime.clock import yield_to_loop
 

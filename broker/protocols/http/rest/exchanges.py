@@ -11,12 +11,14 @@ from pydantic import Field
 
 from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
 from broker.protocols.http.rest.route import Call, Route
 from magnetar.admin.exchange_values import (
     BindingInfo,
     ExchangeInfo,
     QueueDefaults,
     QueueInfo,
+    QueuePage,
     QueuePolicy,
 )
 from magnetar.errors import InvalidArgument
@@ -65,11 +67,81 @@ class Queue(QueueSettings):
     policy_definition: MapOf[str, Any]
 
 
+class QueueSummary(Queue):
+    """If `known` is false, no broker has the figures."""
+
+    namespace: str
+    known: bool
+    ready: int
+    unacknowledged: int
+    consumers: int
+    incoming_per_second: float
+    outgoing_per_second: float
+
+
+class QueueSummaries(Model):
+    queues: list[QueueSummary]
+    page: PageInfo
+
+
+class QueueSearch(PageQuery):
+    """`sort` is name, namespace, ready, unacknowledged, consumers, incoming or outgoing.
+
+    `tenant`, or `namespace` as tenant/namespace, narrows the list.
+    """
+
+    tenant: str = ""
+    namespace: str = ""
+
+
+class QueueConsumer(Model):
+    """An AMQP consumer. `connection` is empty unless the caller may list connections."""
+
+    name: str
+    connection: str
+    channel: int
+    prefetch: int
+    no_ack: bool
+    exclusive: bool
+    priority: int
+    active: bool
+    unacknowledged: int
+    last_delivery_ms: int
+
+
 class QueueCounts(Model):
     queue: Queue
     messages: int
     consumers: int
     dead_letter_problem: str
+    unacknowledged: int
+    incoming_per_second: float
+    outgoing_per_second: float
+    attached: list[QueueConsumer]
+
+
+class UnroutableQuery(Model):
+    """`namespace`, as tenant/namespace, narrows the list."""
+
+    namespace: str = ""
+
+
+class UnroutableMessages(Model):
+    """`unmatchedKeys` are those of the last `routingKeys` that would still reach no queue."""
+
+    namespace: str
+    exchange: str
+    messages: int
+    returned_messages: int
+    last_time_ms: int
+    routing_keys: list[str]
+    unmatched_keys: list[str]
+    is_expected: bool
+
+
+class UnroutableList(Model):
+    exchanges: list[UnroutableMessages]
+    unanswered: dict[str, str]
 
 
 class BindingTarget(Model):
@@ -152,6 +224,7 @@ class QueuePolicySettings(Model):
 class NamedQueuePolicy(QueuePolicySettings):
     name: str
     is_operator: bool
+    matched_queues: int
 
 
 class QueueDefaultSettings(Model):
@@ -229,8 +302,21 @@ async def _queues(call: Call) -> QueueList:
     return QueueList(queues=[Queue(**asdict(one)) for one in found], next_page=page)
 
 
+async def _summaries(call: Call) -> QueueSummaries:
+    query = call.query
+    found = await call.administration.queue_lists.page(
+        query.request(), query.tenant, query.namespace
+    )
+    return QueueSummaries(**asdict(QueuePage(*found)))
+
+
+async def _unroutable(call: Call) -> UnroutableList:
+    found = await call.administration.queue_lists.unroutable(call.query.namespace)
+    return UnroutableList(**asdict(found))
+
+
 async def _queue(call: Call) -> QueueCounts:
-    found = await call.administration.exchanges.queue(call.namespace, call.path["queue"])
+    found = await call.administration.queue_view.stats(call.namespace, call.path["queue"])
     return QueueCounts(**asdict(found))
 
 
@@ -252,7 +338,7 @@ async def _delete_queue(call: Call) -> DeletedMessages:
 
 
 async def _policies(call: Call) -> list[NamedQueuePolicy]:
-    found = await call.administration.exchanges.policies(call.namespace)
+    found = await call.administration.exchanges.policies(call.namespace, with_matches=True)
     return [NamedQueuePolicy(**asdict(one)) for one in found]
 
 
@@ -347,6 +433,24 @@ ROUTES: Final = (
     ),
     Route(
         "GET", QUEUES, "exchanges.list", "List the queues", _queues, QueueList, query=TopologyPage
+    ),
+    Route(
+        "GET",
+        "/admin/v2/queues",
+        "queues.list",
+        "List the queues of all namespaces with their figures",
+        _summaries,
+        QueueSummaries,
+        query=QueueSearch,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/unroutable",
+        "queues.list",
+        "Count the messages that reached no queue, per exchange",
+        _unroutable,
+        UnroutableList,
+        query=UnroutableQuery,
     ),
     Route("GET", QUEUE, "queues.get", "Get a queue with its counts", _queue, QueueCounts),
     Route(

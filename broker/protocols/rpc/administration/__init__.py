@@ -6,6 +6,7 @@
   `broker.service.administration`
 - `connection_calls`: the handlers for the connections of clients
 - `device_calls`: the handlers for MQTT sessions and retained messages
+- `queue_list_calls`: the lists of queues and of unroutable messages
 - `definition_calls`: the import and export of RabbitMQ's definitions
 - `user_calls`: the handlers for stored users
 - `balance_calls`: the calls between brokers that move topics

@@ -17,6 +17,7 @@ from magnetar.wire import admin_pb2 as pb
 class ExchangeCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._exchanges = administration.exchanges
+        self._view = administration.queue_view
 
     async def ListExchanges(self, request: pb.TopologyRequest, reply: pb.TopologyReply) -> None:
         found, reply.next_page = await self._exchanges.exchanges(request.namespace, request.page)
@@ -81,7 +82,7 @@ class ExchangeCalls:
         reply.names.extend(found)
 
     async def GetQueue(self, request: pb.QueueRequest, reply: pb.QueueReply) -> None:
-        fill(reply.stats, await self._exchanges.queue(request.namespace, request.queue))
+        fill(reply.stats, await self._view.stats(request.namespace, request.queue))
 
     async def CreateQueue(self, request: pb.CreateQueueRequest, _: pb.DoneReply) -> None:
         arguments = table_of(request.arguments)
@@ -99,7 +100,7 @@ class ExchangeCalls:
     async def ListQueuePolicies(
         self, request: pb.TopologyRequest, reply: pb.QueuePoliciesReply
     ) -> None:
-        for one in await self._exchanges.policies(request.namespace):
+        for one in await self._exchanges.policies(request.namespace, with_matches=True):
             fill(reply.policies.add(), one)
 
     async def SetQueuePolicy(self, request: pb.SetQueuePolicyRequest, _: pb.DoneReply) -> None:

@@ -7,7 +7,9 @@ from operator import attrgetter
 from typing import Any, Final
 
 from broker.protocols.rpc.administration.group_inspection_calls import RemoteGroups
+from broker.protocols.rpc.administration.queue_list_calls import figures_in
 from broker.service.administration.inspection import OwnerTrace, Symptoms, TraceTarget, UsageReport
+from broker.service.administration.local_queues import FiguresReport
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.search.values import (
     PartitionMatches,
@@ -17,6 +19,7 @@ from broker.service.administration.search.values import (
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.admin.codec import fill, id_message, id_of, read, scheduled_id_of
+from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import MessageTrace, SearchPage
 from magnetar.admin.topic_values import ReplicationStats, StoredMessage
 from magnetar.admin.transport import Transport, invoke
@@ -161,6 +164,16 @@ class RemoteInspection:
             if number % ROWS_PER_TURN == 0:
                 await yield_to_loop()
         return UsageReport(rows, reply.complete, {**reply.group_members})
+
+    async def queue_figures(self, prefix: str) -> FiguresReport:
+        request = pb.ListQueueFiguresRequest(prefix=prefix)
+        reply = await invoke(self._transport, "ListQueueFigures", request, pb.QueueFiguresReply)
+        return figures_in(reply)
+
+    async def unroutable(self, namespace: str) -> list[UnroutableMessages]:
+        request = pb.ListUnroutableRequest(namespace=namespace)
+        reply = await invoke(self._transport, "ListUnroutable", request, pb.UnroutableReply)
+        return [read(UnroutableMessages, one) for one in reply.exchanges]
 
     async def symptoms(self, topic: str) -> Symptoms:
         request = pb.ListSymptomsRequest(topic=topic)

@@ -28,6 +28,7 @@ from broker.protocols.rpc.administration.half_message_calls import HalfMessageCa
 from broker.protocols.rpc.administration.inspection_calls import InspectionCalls
 from broker.protocols.rpc.administration.operation_calls import OperationCalls
 from broker.protocols.rpc.administration.permission_calls import PermissionCalls
+from broker.protocols.rpc.administration.queue_list_calls import QueueListCalls
 from broker.protocols.rpc.administration.schema_calls import SchemaCalls
 from broker.protocols.rpc.administration.tenant_calls import TenantCalls
 from broker.protocols.rpc.administration.topic_calls import TopicCalls
@@ -63,6 +64,7 @@ CALL_GROUPS = (
     UserCalls,
     SchemaCalls,
     ExchangeCalls,
+    QueueListCalls,
     DefinitionCalls,
     GroupCalls,
     GroupInspectionCalls,

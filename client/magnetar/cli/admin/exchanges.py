@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from magnetar.admin.pages import PageInfo
 from magnetar.cli.admin.arguments import (
     Arguments,
     Exchange,
@@ -16,10 +17,11 @@ from magnetar.cli.admin.arguments import (
     administration,
     confirm,
 )
+from magnetar.cli.admin.paging import note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
-from magnetar.cli.printing import dump, names, plain, record, table
+from magnetar.cli.printing import dump, names, plain, record, table, when
 
 app = typer.Typer(
     help="Manage exchanges and their bindings.", no_args_is_help=True, rich_markup_mode=None
@@ -196,3 +198,23 @@ def route(
     with administration(url) as admin:
         found = admin.exchanges.route(exchange, routing_key, headers=headers, namespace=namespace)
     names(found, output, "no queue")
+
+
+@app.command()
+@with_json_switch
+def unroutable(
+    namespace: NamespaceOption = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Count the messages that reached no queue, by default in all namespaces."""
+    with administration(url) as admin:
+        found = admin.exchanges.unroutable(namespace=namespace)
+    if output.structured:
+        dump(output, found)
+    else:
+        rows = plain(found.exchanges)
+        for one in rows:
+            one["last_time"] = when(one.pop("last_time_ms"))
+        table(rows, "no unroutable messages")
+    note_on(PageInfo(unanswered=found.unanswered), 0, 0)

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.admin.exchange_values import QueueDefaults, QueuePolicy
+from magnetar.admin.exchange_values import QueueDefaults, QueuePage, QueuePolicy, QueueSummary
+from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageInfo, PageRequest
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration, confirm
+from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
-from magnetar.cli.printing import counted, dump, plain, record, table
+from magnetar.cli.printing import counted, dump, plain, record, table, when
+from magnetar.errors import NotSupported
+
+if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
 
 app = typer.Typer(
     help="Manage the queues that exchanges route to.", no_args_is_help=True, rich_markup_mode=None
@@ -25,16 +32,86 @@ Operator = Annotated[bool, typer.Option("--operator", help="It is an operator po
 @with_json_switch
 def list_queues(
     namespace: NamespaceOption = "public/default",
+    all_namespaces: Annotated[
+        bool, typer.Option("--all-namespaces", help="List the queues of the whole cluster.")
+    ] = False,
+    tenant: Annotated[str, typer.Option(help="List the queues of this tenant.")] = "",
+    search: Search = "",
+    sort: Sort = "",
+    offset: Offset = 0,
+    limit: Annotated[
+        int | None, typer.Option(help="Maximum number of rows, up to 1,000. Default: all.")
+    ] = None,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the queues."""
+    """List the queues with their figures, without loading them.
+
+    The columns for --sort are name, namespace, ready, unacknowledged, consumers, incoming and
+    outgoing.
+
+    \b
+    magnetar admin queues list --all-namespaces --sort=-ready --limit 10
+    """
+    page = PageRequest(search, sort, offset, MAX_LIMIT if limit is None else limit)
+    namespace = "" if all_namespaces or tenant else namespace
     with administration(url) as admin:
-        found = admin.queues.list(namespace=namespace)
+        try:
+            found = admin.queues.summaries(page, tenant=tenant, namespace=namespace)
+        except NotSupported:
+            if not namespace or page != PageRequest(limit=MAX_LIMIT):
+                raise
+            found = _without_figures(admin, namespace)
+        if limit is None:
+            found = _with_following(admin, found, page, tenant, namespace)
     if output.structured:
-        dump(output, found)
+        dump(output, found.queues)
     else:
-        table(plain(found), "no queues")
+        table((_row(one, with_namespace=not namespace) for one in found.queues), "no queues")
+    note_on(found.page, offset, len(found.queues))
+
+
+def _without_figures(admin: Admin, namespace: str) -> QueuePage:
+    """List a namespace's queues with the call that release 0.3 has."""
+    queues = admin.queues.list(namespace=namespace)
+    rows = tuple(QueueSummary(**asdict(one), namespace=namespace) for one in queues)
+    return QueuePage(rows, PageInfo(len(rows), len(rows)))
+
+
+def _with_following(
+    admin: Admin, first: QueuePage, page: PageRequest, tenant: str, namespace: str
+) -> QueuePage:
+    """Add the following pages. Beyond the largest offset, only a namespace's names are read."""
+    rows = {(one.namespace, one.name): one for one in first.queues}
+    end = min(first.page.matching, MAX_OFFSET + 1)
+    for offset in range(page.offset + len(first.queues), end, MAX_LIMIT):
+        more = admin.queues.summaries(
+            replace(page, offset=offset), tenant=tenant, namespace=namespace
+        )
+        rows |= {(one.namespace, one.name): one for one in more.queues}
+    if namespace and page == PageRequest(limit=MAX_LIMIT) and end < first.page.matching:
+        for one in _without_figures(admin, namespace).queues:
+            rows.setdefault((namespace, one.name), one)
+    return QueuePage(tuple(rows.values()), first.page)
+
+
+def _row(one: QueueSummary, *, with_namespace: bool) -> dict[str, object]:
+    figures = {
+        "ready": one.ready,
+        "unacknowledged": one.unacknowledged,
+        "consumers": one.consumers,
+        "in/s": one.incoming_per_second,
+        "out/s": one.outgoing_per_second,
+    }
+    flags = {"durable": one.durable, "auto-delete": one.auto_delete, "exclusive": one.exclusive}
+    return {
+        **({"namespace": one.namespace} if with_namespace else {}),
+        "name": one.name,
+        **(figures if one.known else dict.fromkeys(figures, "unknown")),
+        "flags": [name for name, is_set in flags.items() if is_set],
+        "policies": [*filter(None, (one.policy, one.operator_policy))],
+        "arguments": one.arguments,
+    }
 
 
 @app.command()
@@ -45,14 +122,20 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a queue with its numbers of messages and consumers."""
+    """Show a queue with its figures and its AMQP consumers."""
     with administration(url) as admin:
         found = admin.queues.get(queue, namespace=namespace)
     if output.structured:
         dump(output, found)
     else:
         values = plain(found)
+        consumers = values.pop("attached")
         record(values.pop("queue") | values)
+        for one in consumers:
+            one["last_delivery"] = when(one.pop("last_delivery_ms"))
+        if consumers:
+            typer.echo()
+            table(consumers, "")
 
 
 @app.command()

@@ -181,7 +181,7 @@ async def test_rest(nodes, boss, caplog):
         policy = {"pattern": "^c", "definition": {"max-length": 9}, "applyTo": "queues"}
         assert (await call("PUT", "queue-policies", "/p?isOperator=true", **policy))[0] == 204
         listed = policy | {"name": "p", "priority": 0, "isOperator": True}
-        assert await call("GET", "queue-policies") == (200, [listed])
+        assert await call("GET", "queue-policies") == (200, [listed | {"matchedQueues": 1}])
         assert (await call("GET", "queues", "/c%2Fd"))[1]["queue"]["operatorPolicy"] == "p"
         assert (await call("DELETE", "queue-policies", "/p"))[0] == 404
         assert (await call("DELETE", "queue-policies", "/p?isOperator=true"))[0] == 204

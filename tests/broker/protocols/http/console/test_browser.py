@@ -83,7 +83,7 @@ async def test_bindings_are_drawn_and_a_routing_key_is_followed(world: World, us
         await admin.queues.create(queue)
         await admin.exchanges.bind("events", queue, key)
     await user.sign_in(world, "root", "namespace", namespace="public/default")
-    await user.follow("Exchanges")
+    await user.follow("Exchanges", "//main")
     await user.enter("Exchange", "events")
     await user.enter("Routing key", "order.paid")
     await user.press("Show route")

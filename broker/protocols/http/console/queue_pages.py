@@ -1,0 +1,186 @@
+"""The queues of the cluster, and one queue with its consumers, rules and bindings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import fields, replace
+from functools import partial
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from broker.access.rules import CONSUME, PRODUCE, SEARCH, STATS, Resource
+from broker.features.queues.requests import publish_resource, queue_resource
+from broker.features.queues.routing.table import decode_table
+from broker.features.queues.routing.topology import Topology
+from broker.features.queues.routing.values import MatchType, Queue, QueueRules
+from broker.protocols.http.console.bindings import binding_values
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    NAMESPACE,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.service.administration.exchanges import route_in, routing_resource
+from broker.service.administration.queue_lists import QUEUE_COLUMNS
+from broker.service.doctor.findings import counted
+from magnetar.admin.codec import table_of
+from magnetar.admin.exchange_values import QueueInfo, QueueStats
+from magnetar.admin.inspection_values import Finding
+
+CONSUMER_ROWS: Final = 20
+
+
+class Rule(NamedTuple):
+    """A rule in effect, and the argument, policy or default that sets it."""
+
+    name: str
+    value: object
+    source: str
+
+
+async def _queues(call: Call) -> Values:
+    lists = call.administration.queue_lists
+    fetch = partial(lists.page, namespace=call.namespace)
+    return {
+        "template": "queues",
+        "queues": await Listing.fetched("queues", fetch, call.query, QUEUE_COLUMNS),
+        "namespaces": await lists.namespaces(namespace=call.namespace),
+    }
+
+
+async def _queue(call: Call) -> Values:
+    if not (name := call.query.get("name", "")):
+        return await _queues(call)
+    stats = await call.administration.queue_view.stats(call.namespace, name)
+    resource, topic = queue_resource(call.namespace, name), Resource.named(topic=stats.queue.topic)
+    is_shared = not stats.queue.exclusive
+    values = {
+        "stats": stats,
+        "findings": await _findings(call, stats) if await call.may(STATS, topic) else [],
+        "may_search": await call.may(SEARCH, topic),
+        "may_publish": await call.may(PRODUCE, publish_resource(call.namespace, name)),
+        "may_bind": is_shared and await call.may(CONSUME, resource),
+        "may_purge": is_shared and await call.may("queues.purge", resource),
+        "may_delete": is_shared and await call.may("queues.delete", resource),
+    }
+    topology = await call.broker.exchanges.topology(call.principal, call.namespace)
+    queue = topology.queue(name)
+    columns = {key: attrgetter(key) for key in ("name", "unacknowledged")}
+    return values | {
+        "consumers": Listing("consumers", stats.attached, call.query, columns, "", CONSUMER_ROWS),
+        "rules": queue.rules,
+        "rules_in_effect": [*_rules(queue)],
+        "is_in_memory": queue.is_temporary,
+        "dead_letter_queues": _dead_letter_queues(topology, queue.rules),
+        **binding_values(call, topology, topology.bindings_to(name)),
+    }
+
+
+async def _findings(call: Call, stats: QueueStats) -> list[Finding]:
+    found = await call.administration.diagnosis.findings(stats.queue.topic, 0)
+    return [replace(one, subject=None) for one in found if one.topic == stats.queue.topic]
+
+
+def _rules(queue: Queue) -> Iterator[Rule]:
+    arguments, unset = decode_table(queue.arguments), QueueRules()
+    for one in fields(QueueRules):
+        name, value = one.name.replace("_", "-"), getattr(queue.rules, one.name)
+        if f"x-{name}" in arguments and value == getattr(queue.declared, one.name):
+            yield Rule(name, value, "its argument")
+        elif name in queue.matched.definition:
+            key = (True, queue.matched.operator_policy)
+            operator = queue.policies.by_key.get(key)
+            if operator is not None and operator.table.get(name) == queue.matched.definition[name]:
+                yield Rule(name, value, f"the operator policy {operator.name}")
+            else:
+                yield Rule(name, value, f"the policy {queue.matched.policy}")
+        elif value != getattr(unset, one.name):
+            yield Rule(name, value, "the namespace's default")
+
+
+def _dead_letter_queues(topology: Topology, rules: QueueRules) -> list[str] | None:
+    """Return the queues that may get the dead letters, or None if only a message can tell."""
+    name, key = rules.dead_letter_exchange, rules.dead_letter_routing_key
+    if name is None or (exchange := topology.exchanges.get(name)) is None:
+        return []
+    bindings = topology.bindings_from(name)
+    is_indirect = exchange.alternate_in_effect is not None or any(x.to_exchange for x in bindings)
+    if is_indirect or (not name and key is None):
+        return None
+    if key is not None and exchange.match_type in (MatchType.DIRECT, MatchType.TOPIC):
+        return route_in(topology, name, key, {})
+    return sorted({one.destination for one in bindings})
+
+
+def _on_queue(given: Mapping[str, str]) -> Resource:
+    return routing_resource(given.get("namespace", ""), None, given.get("name", ""))
+
+
+def _page(call: Call) -> str:
+    return url("queue", namespace=call.namespace, name=call.verbatim("name"))
+
+
+async def _create(call: Call) -> Done:
+    name, arguments = call.verbatim("name"), table_of(call.text("arguments"))
+    for key in ("x-message-ttl", "x-max-length"):
+        if call.text(key):
+            arguments[key] = call.number(key, maximum=2**63 - 1)
+    for key in ("x-queue-type", "x-overflow", "x-dead-letter-exchange"):
+        if text := call.verbatim(key):
+            arguments[key] = text
+    info = QueueInfo(name, arguments=arguments)
+    await call.administration.exchanges.create_queue(call.namespace, info)
+    return Done(_page(call), f"Created the queue {name}.")
+
+
+async def _ask_to_purge(call: Call) -> Question:
+    stats = await call.administration.queue_view.stats(call.namespace, call.verbatim("name"))
+    kept = f" Consumers keep the {stats.unacknowledged:,} that they hold."
+    return Question(
+        f"Purge the queue {stats.queue.name}?",
+        f"This deletes {counted(stats.messages, 'ready message')}."
+        f"{kept * bool(stats.unacknowledged)} It cannot be undone.",
+        "Purge",
+    )
+
+
+async def _purge(call: Call) -> Done:
+    count = await call.administration.exchanges.purge(call.namespace, call.verbatim("name"))
+    return Done(_page(call), f"Deleted {counted(count, 'message')}.")
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    name = call.verbatim("name")
+    stats = await call.administration.queue_view.stats(call.namespace, name)
+    topology = await call.broker.exchanges.stored_topology(call.principal, call.namespace)
+    return Question(
+        f"Delete the queue {name}?",
+        f"This deletes {counted(stats.messages + stats.unacknowledged, 'message')} and"
+        f" {counted(len(topology.bindings_to(name)), 'binding')}, and cancels"
+        f" {counted(stats.consumers, 'consumer')}. It cannot be undone.",
+        "Delete queue",
+    )
+
+
+async def _delete(call: Call) -> Done:
+    name = call.verbatim("name")
+    await call.administration.exchanges.delete_queue(
+        call.namespace, name, if_unused=False, if_empty=False
+    )
+    return Done(url("queues", namespace=call.namespace), f"Deleted the queue {name}.")
+
+
+PAGES: Final = (
+    Page("queues", "queues.list", _queues, NAMESPACE, is_scope_optional=True),
+    Page("queue", "exchanges.list", _queue, NAMESPACE),
+)
+ACTIONS: Final = (
+    Action("create-queue", "queues.declare", _create, resource=_on_queue),
+    Action("purge-queue", "queues.purge", _purge, ask=_ask_to_purge, resource=_on_queue),
+    Action("delete-queue", "queues.delete", _delete, ask=_ask_to_delete, resource=_on_queue),
+)
