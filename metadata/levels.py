@@ -97,6 +97,8 @@ TENANT_LIMITS: Final = 13
 """The format version from which tenants store limits, and brokers obey them."""
 RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
+OPERATOR_ABORTS: Final = 13
+"""The format version from which a broker aborts a transaction for an operator."""
 ENTRY_GROUPS: Final = 13
 """The format version from which bookies store several entries in one record."""
 CONVERTED_GROUPS: Final = 13

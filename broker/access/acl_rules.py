@@ -80,6 +80,7 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     **_each(
         None,
         "connections.list connections.close"
+        " transactions.abort"
         " tenants.get namespaces.list namespaces.get namespaces.create namespaces.update"
         " permissions.list permissions.set acls.list acls.set users.list users.set",
     ),

@@ -33,6 +33,8 @@ GET_SCHEMA: Final = "schemas.get"
 FIND_SCHEMA: Final = "schemas.find"
 REGISTER_SCHEMA: Final = "schemas.register"
 UPLOAD_SCHEMA: Final = "schemas.upload"
+LIST_TRANSACTIONS: Final = "transactions.list"
+ABORT_TRANSACTION: Final = "transactions.abort"
 REPLICATE: Final = "topics.replicate"
 SET_RATES: Final = "policies.set_rates"
 RATE_POLICIES: Final = frozenset(
@@ -161,6 +163,8 @@ RULES: Final[Mapping[str, Need]] = {
     "schemas.configure": Need.TENANT,
     UPLOAD_SCHEMA: Need.TENANT,
     "schemas.delete": Need.TENANT,
+    LIST_TRANSACTIONS: Need.ROLE,  # each row then needs STATS on one of its topics
+    ABORT_TRANSACTION: Need.TENANT,
     "schedule.list": Need.CONSUME,
     "schedule.count": Need.USE,
     "schedule.cancel": Need.PRODUCE,

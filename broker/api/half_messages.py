@@ -14,6 +14,8 @@ from magnetar.scheduled_id import ScheduledId
 
 HELD_MS: Final = 1 << 62
 HELD_RANGE_MS: Final = 1 << 48
+MESSAGE_ID: Final = "rocketmq.id"
+"""The property with the id that the producer gave a message."""
 
 
 def held_until(overdue_ms: int) -> int:
@@ -47,6 +49,15 @@ class HalfMessage(NamedTuple):
     tag: str | None
     publish_time_ms: int
     event_time_ms: int
+
+
+class Undecided(NamedTuple):
+    """A half message without its content."""
+
+    scheduled_id: ScheduledId
+    message_id: str
+    publish_time_ms: int
+    overdue_ms: int
 
 
 class OverduePage(NamedTuple):

@@ -45,6 +45,8 @@ class Action(StrEnum):
     COMMIT = "commit"
     ABORT = "abort"
     DESCRIBE = "describe"
+    # from an operator to the coordinator
+    FORCE_ABORT = "force_abort"
     # from a participant to the coordinator
     RESOLVE = "resolve"
     # from the coordinator to a participant
@@ -59,12 +61,14 @@ class Step(NamedTuple):
     action: Action
     transaction: TransactionInfo
     participants: Sequence[str] = ()
+    """For FORCE_ABORT, the only tenant that the transaction may use, or nothing for any."""
     uses: Sequence[Use] = ()
 
 
 class StepResult(NamedTuple):
     transaction_id: int = 0
     status: Status = Status.OPEN
+    """For FORCE_ABORT, the status before the step."""
     begun_ms: int = 0
     """This and the rest are set for DESCRIBE."""
     timeout_ms: int = 0

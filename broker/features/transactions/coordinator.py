@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence, Set
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final, Protocol
@@ -32,6 +32,7 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
     TransactionAborted,
+    TransactionConflict,
     TransactionError,
     TransactionNotFound,
 )
@@ -239,6 +240,25 @@ class TransactionCoordinator:
         self._host.refuse_if_closing()
         return transaction.info.transaction_id not in self.store.unfinished
 
+    async def force_abort(self, transaction_id: int, tenants: Set[str]) -> Status:
+        """Abort a transaction as its timeout would, if it is open. Return its earlier status.
+
+        Raises TransactionNotFound, also if it uses none of `tenants`, and TransactionConflict if it
+        uses others too. An empty set allows all.
+        """
+        async with self.request():
+            found = self.store.unfinished.get(transaction_id)
+            status = self.store.outcome_of(transaction_id) if found is None else found.status
+            if found is not None and tenants:
+                _check_tenants(found, tenants)
+            if status is None:
+                raise TransactionNotFound(f"{shown(transaction_id)} has ended, or is unknown")
+            if found is not None and status is Status.OPEN:
+                self._fence_and_abort(found)
+                await self.finished(found)
+            await self.confirm()
+            return status
+
     async def status_of(self, transaction_id: int) -> Status:
         """Return the status for a participant. An unknown transaction counts as aborted (X3)."""
         self._host.refuse_if_closing()
@@ -259,7 +279,11 @@ class TransactionCoordinator:
         info = transaction.info
         _log.info("%s: %s has timed out", self._host.name, shown(info.transaction_id))
         self.context.counters.timed_out += 1
-        if fenced := self.store.fenced(info):  # or its next request would begin a new transaction
+        self._fence_and_abort(transaction)
+
+    def _fence_and_abort(self, transaction: Unfinished) -> None:
+        # Without the fence, the producer's next request would begin a new transaction (X7).
+        if fenced := self.store.fenced(transaction.info):
             self.write([fenced])
         self.decide(transaction, Status.ABORTED)
 
@@ -309,6 +333,15 @@ def check_timeout(timeout_ms: int, limit_ms: int) -> None:
             f"invalid transaction timeout of {timeout_ms:,} ms; use 1 to {limit_ms:,} (setting"
             " transactions.max_timeout_ms)"
         )
+
+
+def _check_tenants(transaction: Unfinished, allowed: Set[str]) -> None:
+    name, home = shown(transaction.info.transaction_id), transaction.info.coordinator
+    used = {TopicName.parse(one).tenant for one in transaction.participants or [home]}
+    if allowed.isdisjoint({*used, TopicName.parse(home).tenant}):
+        raise TransactionNotFound(f"{name} has ended, or is unknown")
+    if not used <= allowed:
+        raise TransactionConflict(f"{name} also uses another tenant; ask a superuser to abort it")
 
 
 def _check_status(transaction: Unfinished, wanted: Status) -> None:

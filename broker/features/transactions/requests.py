@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.internal_topics import TRANSACTION_TOPICS
-from broker.api.requests import MessagePosition, Principal
+from broker.api.requests import SYSTEM, MessagePosition, Principal
 from broker.api.transactions import Status, TransactionInfo, shown
 from broker.features.context import RequestContext
 from broker.features.groups.coordinator import topic_of
@@ -38,7 +38,7 @@ from magnetar.errors import (
 from magnetar.topic import TopicName
 from magnetar.wire.errors import RETRYABLE
 from metadata.brokers import PULSAR, BrokerRegistration
-from metadata.levels import TRANSACTIONS
+from metadata.levels import OPERATOR_ABORTS, TRANSACTIONS
 from tenants.acl_index import DESCRIBE
 
 RETRY_FOR_S: Final = 10.0
@@ -140,6 +140,23 @@ class TransactionRequests:
         """Return once the decision is durable, and normally also applied in all topics."""
         action = Action.COMMIT if status is Status.COMMITTED else Action.ABORT
         await self._step(principal, transaction, action)
+
+    async def abort_for_operator(self, transaction: TransactionHandle, tenant: str) -> Status:
+        """Abort any role's transaction if it is open, and return its earlier status.
+
+        The caller has authorized the operator for `tenant`, or for all tenants if that is empty.
+        Raises the errors of `TransactionCoordinator.force_abort`, or NotSupported.
+        """
+        namespace = Resource.named(namespace=transaction.namespace)
+        name = _coordinator(namespace, transaction.transaction_id)
+        leader = await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
+        if leader is not None and leader.level < OPERATOR_ABORTS:
+            raise NotSupported(
+                f"cannot abort the transaction: broker {leader.broker_id} runs release 0.3 or"
+                " older; upgrade it, or wait for the transaction's timeout"
+            )
+        tenants = [tenant] if tenant else []
+        return (await self._step(SYSTEM, transaction, Action.FORCE_ABORT, tenants)).status
 
     async def _step(
         self,

@@ -93,6 +93,11 @@ class TransactionRouter:
                 return await feature.open_coordinator().describe(info.transaction_id)
             case Action.COMMIT | Action.ABORT:
                 await feature.open_coordinator().end(info.transaction_id, info.role, status)
+            case Action.FORCE_ABORT:
+                coordinator, tenants = feature.open_coordinator(), {*step.participants}
+                return StepResult(
+                    status=await coordinator.force_abort(info.transaction_id, tenants)
+                )
             case Action.RESOLVE:
                 return StepResult(
                     status=await feature.open_coordinator().status_of(info.transaction_id)
@@ -105,7 +110,8 @@ class TransactionRouter:
 
 
 def _timeout_s(step: Step) -> float:
-    return 2 * TIMEOUT_S if step.action in (Action.ADD, Action.COMMIT, Action.ABORT) else TIMEOUT_S
+    has_others = step.action in (Action.ADD, Action.COMMIT, Action.ABORT, Action.FORCE_ABORT)
+    return 2 * TIMEOUT_S if has_others else TIMEOUT_S
 
 
 def _timeouts(topics: Sequence[str]) -> Results:

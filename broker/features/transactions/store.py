@@ -20,6 +20,7 @@ from broker.features.transactions.records import (
 )
 
 TOPICS_PER_RECORD: Final = 500
+RECENT_OUTCOMES: Final = 1_000
 
 
 @dataclass(slots=True)
@@ -35,13 +36,15 @@ class Unfinished:
 class TransactionStore:
     """The result of all records that were written so far, including those not yet durable."""
 
-    __slots__ = ("by_transactional_id", "outcomes", "producers", "time_ms", "unfinished")
+    __slots__ = ("_recent", "by_transactional_id", "outcomes", "producers", "time_ms", "unfinished")
 
     def __init__(self) -> None:
         self.unfinished: dict[int, Unfinished] = {}
         self.by_transactional_id: dict[str, Unfinished] = {}
         self.outcomes: OrderedDict[int, Status] = OrderedDict()
         """The finished transactions without a transactional id, oldest first."""
+        self._recent: OrderedDict[int, Status] = OrderedDict()
+        """The last finished ones with a transactional id, for operators. A snapshot omits them."""
         self.producers: dict[str, ProducerStored] = {}
         self.time_ms = 0
         """The latest time of a transaction's beginning or of a producer's use."""
@@ -66,6 +69,9 @@ class TransactionStore:
                 finished = self.unfinished.pop(transaction_id, None)
                 if finished is not None and finished.info.transactional_id:
                     del self.by_transactional_id[finished.info.transactional_id]
+                    self._recent[transaction_id] = status
+                    if len(self._recent) > RECENT_OUTCOMES:
+                        self._recent.popitem(last=False)
                 else:
                     self.outcomes[transaction_id] = status
             case ProducerStored():
@@ -88,6 +94,10 @@ class TransactionStore:
             return None
         following = info.producer._replace(epoch=info.producer.epoch + 1)
         return replace(stored, producer=following, previous=info.producer)
+
+    def outcome_of(self, transaction_id: int) -> Status | None:
+        """Return how a finished transaction ended, or None if that is forgotten."""
+        return self.outcomes.get(transaction_id, self._recent.get(transaction_id))
 
     def forget_outcomes(self, kept: int) -> None:
         """Forget the oldest finished transactions, until `kept` remain."""

@@ -88,7 +88,9 @@ class TransactionalIds:
             raise _fenced(name)
         return stored
 
-    async def add(self, name: str, producer: ProducerEpoch, topics: Sequence[str]) -> None:
+    async def add(
+        self, name: str, producer: ProducerEpoch, topics: Sequence[str], role: str = ""
+    ) -> None:
         """Add participants to the id's open transaction, and begin one if there is none.
 
         Raises UnknownProducer, ProducerFenced, or StillEnding if the previous transaction does not
@@ -103,7 +105,9 @@ class TransactionalIds:
             if found is None:
                 coordinator.check_size(len(topics))
                 found = coordinator.start(
-                    TransactionInfo(timeout_ms=timeout_ms, transactional_id=name, producer=producer)
+                    TransactionInfo(
+                        role=role, timeout_ms=timeout_ms, transactional_id=name, producer=producer
+                    )
                 )
             await coordinator.join(found, topics)
 
@@ -152,4 +156,5 @@ def _is_open(transaction: Unfinished, producer: ProducerEpoch) -> bool:
 def _fenced(name: str) -> ProducerFenced:
     return ProducerFenced(
         f"a newer producer has the transactional id {quoted(name)}, or a transaction timed out"
+        " or was aborted by an operator"
     )

@@ -91,7 +91,8 @@ class Transactions:
         try:
             coordinator = await self._coordinator(request.transactional_id)
             names = await self._partitions(results)
-            await coordinator.add(request.transactional_id, _producer(request), names)
+            role = self._client.principal.role
+            await coordinator.add(request.transactional_id, _producer(request), names, role)
         except FAILURES as error:
             code = self._code(error)
         for result in (one for topic in results for one in topic.partitions):
@@ -130,7 +131,8 @@ class Transactions:
                 )
             except NotPermitted:
                 return wire.TxnResponse(error=Code.GROUP_AUTHORIZATION_FAILED)
-            await coordinator.add(request.transactional_id, _producer(request), [topic.full])
+            role = client.principal.role
+            await coordinator.add(request.transactional_id, _producer(request), [topic.full], role)
         except FAILURES as error:
             return wire.TxnResponse(error=self._code(error))
         return wire.TxnResponse()

@@ -12,7 +12,7 @@ import zlib
 from contextlib import suppress
 from typing import Final
 
-from broker.api.half_messages import HalfMessage, held_until
+from broker.api.half_messages import MESSAGE_ID, HalfMessage, held_until
 from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.errors import Code
@@ -24,7 +24,7 @@ from magnetar.outgoing_message import OutgoingMessage
 from magnetar.topic import TopicName
 
 PREFIX: Final = "rocketmq."
-ID: Final = "rocketmq.id"
+ID: Final = MESSAGE_ID
 TYPE: Final = "rocketmq.type"
 KEYS: Final = "rocketmq.keys"
 BORN_HOST: Final = "rocketmq.born_host"

@@ -183,6 +183,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "MirrorOffsets": "topics.operate",
     "PositionShareGroup": "topics.operate",
     "StepTransaction": "topics.operate",
+    "ListTransactions": "transactions.list",
+    "AbortTransaction": "transactions.abort",
     "ListBookies": "cluster.get",
     "ListUnclaimed": "ledgers.list",
     "AdoptLedgers": "ledgers.adopt",

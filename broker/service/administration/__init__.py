@@ -37,6 +37,7 @@ Modules, in reading order:
 - `access`: revokes tokens, and lists refused requests
 - `connections`: lists and closes the connections of clients
 - `devices`, `local_devices`: MQTT sessions and retained messages, and the owner's part in that
+- `transactions`, `local_transactions`: list the open transactions, and abort one
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages
 - `paging`: searches, sorts and pages the lists that span all brokers

@@ -49,6 +49,7 @@ from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
+from broker.service.administration.transactions import TransactionAdministration
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from magnetar.errors import NotSupported
@@ -193,6 +194,7 @@ def administration_of(
         RoutedGroups(broker, routing, ShareAdministration(broker.shares, topics.subscriptions)),
         groups,
         broker.transaction_router,
+        TransactionAdministration(broker, routing),
         exchanges,
         QueueView(broker.exchanges, routing),
         queues,

@@ -18,7 +18,13 @@ from broker.service.administration.routed import RoutedTopics
 from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
-from broker.service.doctor import group_rules, queue_rules, server_rules, topic_rules
+from broker.service.doctor import (
+    group_rules,
+    queue_rules,
+    server_rules,
+    topic_rules,
+    transaction_rules,
+)
 from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short_name, worst_first
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
@@ -94,6 +100,7 @@ class Diagnosis:
                 len(one.topics) >= MAX_SUSPECTS for one in reports
             )
             found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
+        found = transaction_rules.without_effects(found, (x for y in reports for x in y.findings))
         found = [*group_rules.without_effects(found)]
         for unroutable in sum_of_unroutable(one.unroutable for one in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())

@@ -15,6 +15,7 @@ from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration import local_transactions
 from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
@@ -154,6 +155,10 @@ class LocalInspection:
         found += await LocalDevices(self._broker).findings(topic, MAX_SUSPECTS)
         found += await self.groups.findings(topic, MAX_SUSPECTS)
         found += await self._of_queues(topic)
+        loaded = _visible(self._broker.registry.all(), "", self._broker.access)
+        found += await local_transactions.findings_of(
+            loaded, topic, self._clock.wall_ms(), MAX_SUSPECTS
+        )
         return found
 
     async def _of_queues(self, topic: str) -> list[Finding]:

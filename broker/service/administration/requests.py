@@ -41,6 +41,7 @@ from broker.service.administration.routed_trace import RoutedTrace
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
+from broker.service.administration.transactions import TransactionAdministration
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from broker.topic.rates.byte_budget import ByteBudget
@@ -99,6 +100,7 @@ class AdministrationApi:
     groups: RoutedGroups
     group_listing: GroupListing
     transaction_router: TransactionRouter
+    transactions: TransactionAdministration
     exchanges: ExchangeAdministration
     queue_view: QueueView
     queue_lists: QueueLists

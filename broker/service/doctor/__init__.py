@@ -11,5 +11,6 @@ statistics.
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `group_rules`: why Kafka's consumer groups are behind
 - `queue_rules`: why queues grow, and why messages reach no queue
+- `transaction_rules`: open transactions that hold consumers back
 - `hold_rules`: clients and features that hold messages too long
 """

@@ -1,6 +1,6 @@
 """Finds the clients and features that hold a topic's messages too long.
 
-Subscriptions and peers have rules of their own, which know more about them.
+Subscriptions, peers and transactions have rules of their own, which know more about them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,6 @@ MQTT_BACKLOG_MESSAGES: Final = 100_000
 """Devices are often offline for long, so only the size of a session's backlog counts."""
 OTHER_KINDS: Final = (SUBSCRIPTION.code, PEER.code, FIRST_SUBSCRIPTION.code, COMPACTION.code)
 """The kinds that this module leaves out. Nobody waits for the last two."""
-END_TRANSACTION: Final = "make its producer commit or abort it, or wait for its timeout"
 
 
 def is_lagging(hold: HoldStats, now_ms: int) -> bool:
@@ -58,16 +57,7 @@ def of_holds(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             yield _of_mqtt_session(stats.topic, hold)
         elif hold.kind == GROUP.code:
             yield from filter(None, [group_rules.of_hold(stats, hold, now_ms)])
-        elif hold.kind == TRANSACTION.code:
-            yield Finding(
-                WARNING,
-                Code.TRANSACTION_OPEN,
-                f"transaction {hold.name!r} has been open in {name} for {age}",
-                f"consumers wait for {messages}, and their space is not freed",
-                END_TRANSACTION,
-                show,
-            )
-        else:
+        elif hold.kind != TRANSACTION.code:
             yield Finding(
                 WARNING,
                 Code.MESSAGES_HELD,

@@ -18,7 +18,6 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
-from broker.service.doctor.hold_rules import END_TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 from magnetar.dead_letter import REDRIVE
@@ -103,16 +102,10 @@ class _Rules:
             return None
         if (text := self._reason(("resized",))) and "no_permits" not in self._reasons:
             return self._not_acknowledging(text, STALLED_S)
-        if (text := self._reason(("open_transaction",))) and "no_permits" not in self._reasons:
-            stats_command = self._command("stats")
-            return self._finding(
-                Code.TRANSACTION_OPEN,
-                f"is held back: {text}",
-                END_TRANSACTION,
-                stats_command,
-                LAGGING_S,
-            )
-        if stats.unacknowledged_messages == stats.backlog_messages:
+        is_held_back = "open_transaction" in self._reasons and "no_permits" not in self._reasons
+        if is_held_back and not stats.unacknowledged_messages:
+            return None  # `transaction_rules` names the cause
+        if is_held_back or stats.unacknowledged_messages == stats.backlog_messages:
             held = counted(stats.unacknowledged_messages, "message")
             return self._not_acknowledging(f"its consumers hold {held}", LAGGING_S)
         text = self._reason(("no_permits", "consumer_crowded", "draining_key"))

@@ -18,6 +18,7 @@ from broker.service.doctor.findings import (
     magnetar,
     short_name,
 )
+from broker.service.doctor.transaction_rules import OpenTransactions
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
@@ -40,10 +41,12 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     found += _of_mqtt(stats)
-    found += hold_rules.of_holds(stats, now_ms)
+    transactions = OpenTransactions(stats, now_ms)
+    found += transactions.findings()
+    found += hold_rules.of_holds(transactions.unexplained(), now_ms)
     for subscription in stats.subscriptions:
         found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
-    return (replace(one, topic=stats.topic) for one in found)
+    return (replace(one, topic=stats.topic) for one in found if not transactions.explains(one))
 
 
 def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Finding:

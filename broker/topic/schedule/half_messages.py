@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from broker.api.half_messages import (
     HELD_MS,
+    MESSAGE_ID,
     Decide,
     Decision,
     HalfMessage,
     OverduePage,
+    Undecided,
     held_until,
     is_held,
 )
@@ -81,6 +83,20 @@ class HalfMessages:
         if body is None or not isinstance(record := decode_schedule_record(body), BatchScheduled):
             return False
         return not _has(EntryView(record.batch, verify=False), place.batch_index, properties)
+
+    async def undecided(self, partition: int, limit: int) -> list[Undecided]:
+        """Return up to `limit` undecided half messages, in the order in which they are overdue."""
+
+        def convert(mark: ScheduleMark, due: Due) -> Undecided:
+            return Undecided(
+                ScheduledId(partition, *due.name),
+                due.view.properties(due.batch_index).get(MESSAGE_ID, ""),
+                due.view.origin(due.batch_index).publish_time_ms,
+                mark.due_ms - HELD_MS,
+            )
+
+        listed = await self._schedule.waiting(ScheduleMark(HELD_MS, -1), limit, convert)
+        return [one for mark, one in listed if is_held(mark.due_ms)]
 
     async def overdue(self, partition: int, page: str) -> OverduePage:
         """Return undecided half messages, those that are overdue for the longest time first."""

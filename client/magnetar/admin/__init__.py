@@ -20,6 +20,7 @@ Modules:
 - `groups`, `group_values`: Kafka's consumer groups and share groups.
 - `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
+- `transactions`, `transaction_values`: the open transactions of all protocols.
 - `schemas`: the schemas of topics.
 - `exchanges`, `queues`: exchanges, bindings and queues. `topology_pages` reads their lists.
 - `cluster`: the brokers and bookies of this cluster.

@@ -21,6 +21,7 @@ from magnetar.admin.schemas import Schemas
 from magnetar.admin.subscriptions import Subscriptions
 from magnetar.admin.tenants import Namespaces, Policies, Tenants
 from magnetar.admin.topics import Topics, full
+from magnetar.admin.transactions import Transactions
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.users import Users
 from magnetar.wire import admin_pb2 as pb
@@ -54,6 +55,7 @@ class Admin:
         groups: Kafka's consumer groups and share groups.
         messages: Lookup, search and trace of messages.
         schedule: Delayed messages.
+        transactions: The open transactions of all protocols.
         schemas: The schemas of topics.
         exchanges: Exchanges and their bindings.
         queues: Queues.
@@ -79,6 +81,7 @@ class Admin:
         self.groups = Groups(transport)
         self.messages = Messages(transport)
         self.schedule = Schedule(transport)
+        self.transactions = Transactions(transport)
         self.schemas = Schemas(transport)
         self.exchanges = Exchanges(transport)
         self.queues = Queues(transport)

@@ -27,6 +27,7 @@ from magnetar.admin.tenants import Namespaces as AsyncNamespaces
 from magnetar.admin.tenants import Policies as AsyncPolicies
 from magnetar.admin.tenants import Tenants as AsyncTenants
 from magnetar.admin.topics import Topics as AsyncTopics
+from magnetar.admin.transactions import Transactions as AsyncTransactions
 from magnetar.admin.users import Users as AsyncUsers
 
 Group = TypeVar("Group")
@@ -238,6 +239,13 @@ class Schedule(_Blocking[AsyncSchedule]):
     move = _blocking(AsyncSchedule.move)
 
 
+class Transactions(_Blocking[AsyncTransactions]):
+    """The blocking version of `magnetar.admin.transactions.Transactions`."""
+
+    list = _blocking(AsyncTransactions.list)
+    abort = _blocking(AsyncTransactions.abort)
+
+
 class Schemas(_Blocking[AsyncSchemas]):
     """The blocking version of `magnetar.admin.schemas.Schemas`."""
 
@@ -325,6 +333,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.groups = Groups(admin.groups, run)
         self.messages = Messages(admin.messages, run)
         self.schedule = Schedule(admin.schedule, run)
+        self.transactions = Transactions(admin.transactions, run)
         self.schemas = Schemas(admin.schemas, run)
         self.exchanges = Exchanges(admin.exchanges, run)
         self.queues = Queues(admin.queues, run)

@@ -27,6 +27,7 @@ READS = frozenset(
         "GetPolicies",
         "GetReachedEpoch",
         "ListOverdue",
+        "ListTransactions",
         "EffectivePolicies",
         "ListTopics",
         "GetTopic",

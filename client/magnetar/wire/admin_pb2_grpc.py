@@ -769,6 +769,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.StepTransactionRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.StepTransactionReply.FromString,
                 _registered_method=True)
+        self.ListTransactions = channel.unary_unary(
+                '/magnetar.v1.Admin/ListTransactions',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListTransactionsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TransactionsReply.FromString,
+                _registered_method=True)
+        self.AbortTransaction = channel.unary_unary(
+                '/magnetar.v1.Admin/AbortTransaction',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.AbortTransactionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.ListBookies = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBookies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
@@ -1738,6 +1748,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTransactions(self, request, context):
+        """Lists the open transactions and undecided half messages that the caller may see.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AbortTransaction(self, request, context):
+        """Aborts an open transaction at its coordinator, or rolls back a half message.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListBookies(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2500,6 +2524,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.StepTransaction,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.StepTransactionRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.StepTransactionReply.SerializeToString,
+            ),
+            'ListTransactions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTransactions,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListTransactionsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TransactionsReply.SerializeToString,
+            ),
+            'AbortTransaction': grpc.unary_unary_rpc_method_handler(
+                    servicer.AbortTransaction,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.AbortTransactionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'ListBookies': grpc.unary_unary_rpc_method_handler(
                     servicer.ListBookies,
@@ -6491,6 +6525,60 @@ class Admin:
             '/magnetar.v1.Admin/StepTransaction',
             magnetar_dot_wire_dot_admin__pb2.StepTransactionRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.StepTransactionReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTransactions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListTransactions',
+            magnetar_dot_wire_dot_admin__pb2.ListTransactionsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TransactionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AbortTransaction(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/AbortTransaction',
+            magnetar_dot_wire_dot_admin__pb2.AbortTransactionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,

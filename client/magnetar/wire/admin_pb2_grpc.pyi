@@ -248,6 +248,10 @@ class AdminStub:
     """Between brokers. Returns the position of a share group in a partition, and can move it first."""
     StepTransaction: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StepTransactionRequest, _admin_pb2.StepTransactionReply]
     """Between brokers. Applies a step of a transaction at its coordinator or its participants."""
+    ListTransactions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTransactionsRequest, _admin_pb2.TransactionsReply]
+    """Lists the open transactions and undecided half messages that the caller may see."""
+    AbortTransaction: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AbortTransactionRequest, _admin_pb2.DoneReply]
+    """Aborts an open transaction at its coordinator, or rolls back a half message."""
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
     ListUnclaimed: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -470,6 +474,10 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. Returns the position of a share group in a partition, and can move it first."""
     StepTransaction: _aio.UnaryUnaryMultiCallable[_admin_pb2.StepTransactionRequest, _admin_pb2.StepTransactionReply]  # type: ignore[assignment]
     """Between brokers. Applies a step of a transaction at its coordinator or its participants."""
+    ListTransactions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTransactionsRequest, _admin_pb2.TransactionsReply]  # type: ignore[assignment]
+    """Lists the open transactions and undecided half messages that the caller may see."""
+    AbortTransaction: _aio.UnaryUnaryMultiCallable[_admin_pb2.AbortTransactionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Aborts an open transaction at its coordinator, or rolls back a half message."""
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
     ListUnclaimed: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]  # type: ignore[assignment]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
@@ -1571,6 +1579,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.StepTransactionReply, _abc.Awaitable[_admin_pb2.StepTransactionReply]]:
         """Between brokers. Applies a step of a transaction at its coordinator or its participants."""
+
+    @_abc_1.abstractmethod
+    def ListTransactions(
+        self,
+        request: _admin_pb2.ListTransactionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TransactionsReply, _abc.Awaitable[_admin_pb2.TransactionsReply]]:
+        """Lists the open transactions and undecided half messages that the caller may see."""
+
+    @_abc_1.abstractmethod
+    def AbortTransaction(
+        self,
+        request: _admin_pb2.AbortTransactionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Aborts an open transaction at its coordinator, or rolls back a half message."""
 
     @_abc_1.abstractmethod
     def ListBookies(

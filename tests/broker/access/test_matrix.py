@@ -37,6 +37,7 @@ ALLOWED = {
         groups.list
         cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
         definitions.export queues.list
+        transactions.list
         devices.list retained.read retained.delete""",
     ("app", "reader", "boss", "root"): """
         topics.lookup topics.watch topics.list topics.get topics.stats messages.first_ids
@@ -55,6 +56,7 @@ ALLOWED = {
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
         connections.list connections.close
+        transactions.abort
         topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
         devices.get devices.close
         users.list users.set""",

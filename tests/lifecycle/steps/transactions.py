@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
-from magnetar import Message
+from magnetar import Message, Transaction
+from magnetar.errors import TransactionAborted
 from tests.lifecycle.checks import ALL, check_all
 from tests.lifecycle.model import BY_PATTERN, Subscription
 from tests.lifecycle.sites import ROOT_TOKEN
@@ -34,6 +35,11 @@ async def abort(world: World, subscription: Subscription) -> None:
     await _transact(world, subscription, commits=False)
 
 
+@step(2, _inputs)
+async def abort_as_operator(world: World, subscription: Subscription) -> None:
+    await _transact(world, subscription, commits=False, by_operator=True)
+
+
 @step(5, _inputs)
 async def interrupt_transaction(world: World, subscription: Subscription) -> None:
     """Take another step while a transaction is open, and then commit or abort it."""
@@ -60,6 +66,7 @@ async def _transact(
     *,
     commits: bool,
     leaves: bool = False,
+    by_operator: bool = False,
 ) -> None:
     """With `leaves`, the consumer and the producers are closed while the transaction is open."""
     worker = await _worker_with_messages(world, subscription)
@@ -96,8 +103,18 @@ async def _transact(
                 await eventually(lambda: _check_acknowledged(world, subscription, inputs))
         else:
             world.model.failures.update((subscription.name, number_of(one)) for one in inputs)
-            await transaction.abort()
+            await (_abort_as_operator(world, transaction) if by_operator else transaction.abort())
     await check_all(world)
+
+
+async def _abort_as_operator(world: World, transaction: Transaction) -> None:
+    listed = (await world.admin.transactions.list()).transactions
+    found = [one for one in listed if one.state == "open" and one.timeout_ms == TIMEOUT_S * 1000]
+    require(len(found) == 1, MANUAL, f"one transaction is open, but the list has {listed}")
+    await world.admin.transactions.abort(found[0].id, namespace=found[0].namespace)
+    with suppress(TransactionAborted):
+        await transaction.commit()
+        require(False, MANUAL, "a transaction was committed after an operator's abort")
 
 
 async def _worker_with_messages(world: World, subscription: Subscription) -> Worker:

@@ -18,6 +18,7 @@ Modules, in reading order:
 - `connect_pages`: a first program for each family of clients
 - `queue_pages`, `queue_policy_pages`, `bindings`: queues, their policies, and bindings
 - `topology_drawing`: lays out exchanges, bindings and queues
+- `transaction_pages`: the open transactions
 - `rendering`: the template engine, which escapes and shortens every value
 - `listing`: filters, sorts and pages a list
 - `payloads`, `charts`, `formats`: turn values into text and drawings

@@ -32,6 +32,7 @@ from broker.protocols.http.console import (
     subscription_pages,
     tenant_pages,
     topic_pages,
+    transaction_pages,
 )
 from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
 from broker.protocols.http.console.rendering import Templates
@@ -53,6 +54,7 @@ _SUBJECTS: Final = (
     message_pages,
     delayed_pages,
     queue_pages,
+    transaction_pages,
     exchange_pages,
     bindings,
     queue_policy_pages,

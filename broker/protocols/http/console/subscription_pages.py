@@ -6,6 +6,7 @@ from typing import Final
 
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
+from broker.api.transactions import id_named_in
 from broker.protocols.http.console.formats import parse_time
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
@@ -40,6 +41,7 @@ async def _subscription(call: Call) -> Values:
     columns = {"name": lambda one: one.name, "backlog": lambda one: one.backlog_messages}
     return {
         "stats": stats,
+        "transaction_in": id_named_in,
         "consumers": consumer_listing(call, ((stats.name, one) for one in stats.consumers)),
         "members": Listing("members", stats.members, call.query, columns),
     }

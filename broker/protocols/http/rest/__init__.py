@@ -16,6 +16,7 @@ Modules, in reading order:
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
 - `groups`: the routes of Kafka's groups
+- `open_transactions`: the routes that list and abort the transactions of all protocols
 - `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead
 - `pulsar_policies`, `quotas`, `statistics`, `messages`, `urls`: convert to Pulsar's formats
 - `paging`: splits long lists

@@ -55,6 +55,7 @@ PARTS: Final[dict[str, Part]] = {
     "version": Part(Count, "Number of a schema version"),
     "coordinator": Part(Count, "Number of a transaction coordinator, the high half of an id"),
     "transaction": Part(Count, "Low half of a transaction's id"),
+    "transactionId": Part(str, "Id from the list of transactions, or a transactional id"),
     "messageId": Part(str, "Id of a message or delayed message, as `send` returned it"),
     "scheduled": Part(str, "Id of the delayed message, as `send` returned it"),
 }

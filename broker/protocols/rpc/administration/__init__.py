@@ -13,7 +13,7 @@
 - `operation_calls`: the calls between brokers that change all partitions of a topic
 - `group_calls`: the handlers for groups, and the call between brokers that copies their offsets
 - `group_inspection_calls`: the calls between brokers that list groups and find their lag
-- `transaction_calls`: the call between brokers that carries the steps of transactions
+- `transaction_calls`: lists and aborts transactions, and carries their steps between brokers
 - `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
 - `peers`: forwards calls to other brokers
 """

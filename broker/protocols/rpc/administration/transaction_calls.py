@@ -1,4 +1,4 @@
-"""The server and client sides of the gRPC call that carries the steps of transactions."""
+"""The gRPC calls that list and abort transactions, and the one that carries their steps."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.features.transactions.api import Action, Step, StepResult, Use
 from broker.protocols.rpc.administration.peers import Peers
+from broker.service.administration.local_transactions import TransactionFilter
 from broker.service.administration.requests import AdministrationApi
+from magnetar.admin.codec import fill, page_of
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.wire import admin_pb2 as pb
@@ -18,6 +20,17 @@ from metadata.brokers import BrokerRegistration
 class TransactionCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._router = administration.transaction_router
+        self._transactions = administration.transactions
+
+    async def ListTransactions(
+        self, request: pb.ListTransactionsRequest, reply: pb.TransactionsReply
+    ) -> None:
+        wanted = TransactionFilter(request.tenant, request.namespace, request.transaction)
+        page = page_of(request.page)
+        fill(reply, await self._transactions.list(wanted, page, only_here=request.forwarded))
+
+    async def AbortTransaction(self, request: pb.AbortTransactionRequest, _: pb.DoneReply) -> None:
+        await self._transactions.abort(request.namespace, request.transaction)
 
     async def StepTransaction(
         self, request: pb.StepTransactionRequest, reply: pb.StepTransactionReply

@@ -1,0 +1,74 @@
+"""Routes for the open transactions of all protocols. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Final
+
+from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS
+from broker.protocols.http.rest.models import Model
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.route import Call, Route
+from broker.service.administration.local_transactions import TransactionFilter
+
+
+class TransactionQuery(PageQuery):
+    """Selects transactions. `transaction` is an exact id or transactional id."""
+
+    tenant: str = ""
+    namespace: str = ""
+    transaction: str = ""
+
+
+class OpenTransaction(Model):
+    """A transaction that has not ended in all its topics, or an undecided half message."""
+
+    id: str
+    namespace: str
+    protocol: str
+    state: str
+    transactional_id: str
+    user: str
+    begun_ms: int
+    timeout_ms: int
+    topics: list[str]
+    topic_count: int
+    commits_offsets: bool
+
+
+class TransactionPage(Model):
+    """One page of transactions."""
+
+    transactions: list[OpenTransaction]
+    page: PageInfo
+
+
+async def _list(call: Call) -> TransactionPage:
+    query = call.query
+    wanted = TransactionFilter(query.tenant, query.namespace, query.transaction)
+    found = await call.administration.transactions.list(wanted, query.request())
+    return TransactionPage(**asdict(found))
+
+
+async def _abort(call: Call) -> None:
+    await call.administration.transactions.abort(call.namespace, call.path["transactionId"])
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/transactions",
+        LIST_TRANSACTIONS,
+        "List the open transactions and undecided half messages",
+        _list,
+        response=TransactionPage,
+        query=TransactionQuery,
+    ),
+    Route(
+        "POST",
+        "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort",
+        ABORT_TRANSACTION,
+        "Abort an open transaction, or roll back a half message",
+        _abort,
+    ),
+)

@@ -1,0 +1,317 @@
+"""Open transactions in the console, the SDK, the command line and REST, on two brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from dataclasses import replace
+from pathlib import Path
+
+import aiohttp
+import pytest
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from typer.testing import CliRunner, Result
+
+from broker.api.internal_topics import TRANSACTION_TOPICS
+from broker.cluster.leaders import Leaders
+from broker.protocols.rpc.administration.transaction_calls import TransactionCalls
+from magnetar import AuthenticationToken, Client, ConsumerType
+from magnetar.admin.pages import PageRequest
+from magnetar.cli.app import app
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    NotSupported,
+    ResourceNotFound,
+    TransactionAborted,
+    Unauthorized,
+)
+from magnetar.runtime.clock import SystemClock
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.http.console.user import User
+from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
+from tests.broker.protocols.http.rest.world import Rest, token_of
+from tests.broker.protocols.pulsar import raw as pulsar
+from tests.broker.protocols.pulsar.test_transactions import Transaction as PulsarTransaction
+from tests.broker.protocols.rocketmq import raw as rocketmq
+from tests.programs import needs
+
+pytestmark = pytest.mark.extended
+HOSTILE = "<b>nightly</b> & co"
+DIALOG = "//dialog[@open]"
+
+
+def client_of(world: World, role: str) -> Client:
+    token = AuthenticationToken(token_of(role))
+    return Client(f"magnetar://{world.nodes[1].address}", authentication=token)
+
+
+def kafka_login(world: World, topic: str) -> dict[str, object]:
+    return {
+        "bootstrap.servers": str(world.nodes[0].kafka_address),
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": f"{namespace_of(topic)}/{tenant_of(topic)}",
+        "sasl.password": f"token:{token_of(tenant_of(topic))}",
+    }
+
+
+async def kafka_transaction(world: World, topic: str, group: str = "") -> Producer:
+    """Publish a message to `orders` in a transaction, and commit the group's offset 1 in it."""
+
+    def begin() -> Producer:
+        login = kafka_login(world, topic)
+        producer = Producer(
+            login | {"transactional.id": HOSTILE, "transaction.timeout.ms": 800_000}
+        )
+        producer.init_transactions(30)
+        producer.begin_transaction()
+        producer.produce("orders", b"open", partition=0)
+        assert not producer.flush(30)
+        if group:
+            consumer = Consumer(login | {"group.id": group})
+            offsets = [TopicPartition("orders", 0, 1)]
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
+            consumer.close()
+        return producer
+
+    return await asyncio.to_thread(begin)
+
+
+async def sdk_transaction(client: Client, *topics: str):
+    transaction = client.transaction(800)
+    for topic in topics:
+        await (await client.create_producer(topic)).send(b"open", transaction=transaction)
+    return transaction
+
+
+async def listed(client: Client, **filters):
+    return (await client.admin.transactions.list(**filters)).transactions
+
+
+async def command(world: World, role: str, folder: Path, *words: str) -> Result:
+    (folder / "token").write_text(token_of(role))
+    url = f"magnetar://{world.nodes[0].address}"
+    arguments = ["--token-file", str(folder / "token"), *words, "--url", url]
+    return await asyncio.to_thread(CliRunner().invoke, app, arguments)
+
+
+@pytest.fixture
+def pass_time(monkeypatch):
+    """Returns a function that sets the brokers' wall clocks two minutes ahead."""
+    wall_ms = SystemClock.wall_ms
+    return lambda: monkeypatch.setattr(SystemClock, "wall_ms", lambda x: wall_ms(x) + 120_000)
+
+
+def loaded(world: World) -> set[str]:
+    return {one.name for node in world.nodes for one in node.broker.registry.all()}
+
+
+@needs("chromedriver")
+async def test_doctor_leads_to_a_kafka_transaction_and_its_abort_frees_the_consumers(
+    all_ports: World, user: User, pass_time
+) -> None:
+    world = all_ports
+    topic, foreign = await world.topic(partitions=2), await world.topic()
+    consumer = await world.client.subscribe(topic, "billing")
+    producer = await kafka_transaction(world, topic, "etl")
+    await sdk_transaction(world.client, foreign)
+    await world.publish(f"{topic}-partition-0", "later")
+    pass_time()
+
+    await user.sign_in(world, tenant_of(topic), "subscription", topic=topic, subscription="billing")
+    await user.sees("An open transaction holds this subscription back")
+    await user.follow("Open the transaction")
+    await user.sees(f"Kafka {tenant_of(topic)} 2 minutes 13 minutes open")
+    await user.follow("Overview")
+    await user.sees("it holds back 2 messages from subscription 'billing'")
+    await user.sees("with offsets of consumer group 'etl'")
+    assert "too slow" not in await user.browser.text()
+    await user.follow("Open the transaction", "//li[contains(., 'with offsets')]")
+    await user.sees("the offsets of a group")
+    await user.follow("Transactions")
+    await user.sees(HOSTILE)
+    assert tenant_of(foreign) not in await user.browser.text()
+    assert await user.browser.run("return document.querySelectorAll('tbody tr, td b').length") == 1
+    await user.press("Abort")
+    await user.sees("the producer is fenced", DIALOG)
+    await user.press("Abort transaction", DIALOG)
+    await user.sees("No transaction is open")
+
+    assert (await consumer.receive(WAIT_MS)).data == b"later"
+    with pytest.raises(KafkaException, match=r"(?i)fenced"):
+        await asyncio.to_thread(producer.commit_transaction, 30)
+    group = Consumer(kafka_login(world, topic) | {"group.id": "etl"})
+    (offset,) = await asyncio.to_thread(group.committed, [TopicPartition("orders", 0)], 30)
+    await asyncio.to_thread(group.close)
+    assert offset.error is None and offset.offset < 0
+    assert len(await listed(world.client)) == 1
+
+
+async def test_the_command_of_doctor_releases_acknowledgements(
+    world: World, tmp_path: Path, pass_time
+) -> None:
+    topic = await world.topic()
+    await world.publish(topic, "input")
+    consumer = await world.client.subscribe(topic, "billing", consumer_type=ConsumerType.Shared)
+    transaction = world.client.transaction(800)
+    await consumer.acknowledge(await consumer.receive(WAIT_MS), transaction=transaction)
+    assert await world.client.admin.diagnose(topic) == ()
+    pass_time()
+
+    (finding,) = await world.client.admin.diagnose(topic)
+    assert "with acknowledgements of subscription 'billing'" in finding.problem
+    words, role = shlex.split(finding.command)[1:], tenant_of(topic)
+    shown = await command(world, role, tmp_path, "admin", "transactions", "list")
+    assert finding.subject.name in shown.stdout and "orders" in shown.stdout
+    assert (await command(world, role, tmp_path, *words)).exit_code  # it asks first
+    assert (await command(world, role, tmp_path, *words, "--yes")).exit_code == 0
+
+    assert (await consumer.receive(WAIT_MS)).data == b"input"
+    with pytest.raises(TransactionAborted):
+        await transaction.commit()
+    with pytest.raises(InvalidArgument, match="already aborted"):
+        await world.client.admin.transactions.abort(
+            finding.subject.name, namespace=finding.subject.namespace
+        )
+
+
+async def test_a_committed_transaction_is_refused_with_its_outcome(all_ports: World) -> None:
+    world, admin = all_ports, all_ports.client.admin
+    topic = await world.topic(partitions=1)
+    producer = await kafka_transaction(world, topic)
+    transaction = await sdk_transaction(world.client, topic)
+    rows = await listed(world.client)
+    await asyncio.to_thread(producer.commit_transaction, 30)
+    await transaction.commit()
+
+    assert sorted(one.protocol for one in rows) == ["grpc", "kafka"]
+    for one in rows:
+        with pytest.raises(InvalidArgument, match=f"{one.id} is already committed"):
+            await admin.transactions.abort(one.id, namespace=one.namespace)
+    for name in (HOSTILE, "0" * 16, "orders@scheduled:1:1:0:0", "a@scheduled:"):
+        with pytest.raises(ResourceNotFound, match="no open transaction"):
+            await admin.transactions.abort(name, namespace=namespace_of(topic))
+
+
+async def test_a_list_loads_nothing_and_an_abort_follows_the_coordinator(
+    world: World, pass_time
+) -> None:
+    topic, admin = await world.topic(), world.client.admin
+    transaction = world.client.transaction(800)
+    async with await world.client.create_producer(topic) as producer:
+        await producer.send(b"open", transaction=transaction)
+    (row,) = await listed(world.client)
+    (coordinator,) = (one for one in loaded(world) if one.split("/")[-1] in TRANSACTION_TOPICS)
+    await admin.topics.unload(topic)
+    await admin.topics.unload(coordinator)
+    pass_time()
+
+    await eventually(lambda: listed(world.client), (row,))
+    async with world.visitor("root") as visitor:
+        await visitor.until(row.id, "transactions")
+        assert "no consumer" not in (await visitor.until(f"{row.id}' has been open", "")).text
+    assert not loaded(world)
+
+    owner = (await admin.topics.stats(coordinator)).owner
+    await asyncio.gather(
+        admin.brokers.drain(owner), admin.transactions.abort(row.id, namespace=row.namespace)
+    )
+    with pytest.raises(TransactionAborted):
+        await transaction.commit()
+    await world.publish(topic, "later")
+    assert [one.data for one in await admin.subscriptions.peek(topic, "billing", 5)] == [b"later"]
+
+
+async def test_a_tenant_sees_and_aborts_only_its_own(all_ports: World) -> None:
+    world = all_ports
+    own, foreign = await world.topic(), await world.topic()
+    namespace = namespace_of(own)
+    await world.client.admin.permissions.grant("app", ["consume"], namespace=namespace)
+    await sdk_transaction(world.client, foreign)
+    (hidden,) = await listed(world.client)
+    both = await sdk_transaction(world.client, foreign, own)
+    login = {"auth_method": "token", "auth_data": token_of("root").encode()}
+
+    async with (
+        pulsar.connected(world.nodes[0].pulsar_address, **login) as raw,
+        client_of(world, tenant_of(own)) as boss,
+        client_of(world, "app") as consumer,
+        aiohttp.ClientSession(
+            headers={"Authorization": f"Bearer {token_of(tenant_of(own))}"}
+        ) as http,
+    ):
+        of_pulsar = await PulsarTransaction.begin(raw, own)
+        found = await boss.admin.transactions.list(page=PageRequest(sort="-age"))
+        shared, alone = found.transactions
+        assert (found.page.total, shared.protocol, alone.protocol) == (2, "grpc", "pulsar")
+        assert tenant_of(foreign) not in repr(found) and alone.topics == (own,)
+        assert await listed(boss, tenant=tenant_of(foreign)) == ()
+        assert len(await listed(consumer)) == 2
+        with pytest.raises(Unauthorized):
+            await consumer.admin.transactions.abort(alone.id, namespace=namespace)
+        with pytest.raises(Unauthorized, match="ask a superuser"):
+            await boss.admin.transactions.abort(shared.id, namespace=namespace)
+        with pytest.raises(ResourceNotFound):
+            await boss.admin.transactions.abort(hidden.id, namespace=namespace)
+
+        rest = Rest(world.nodes[1], http)
+        status, page = await rest("GET", "transactions?search=PULSAR")
+        assert (status, page["page"]["matching"]) == (200, 1)
+        assert page["transactions"][0]["id"] == alone.id
+        assert (await rest("POST", f"transactions/{namespace}/{alone.id}/abort"))[0] == 204
+        assert (await rest("POST", f"transactions/{namespace}/{alone.id}/abort"))[0] == 412
+        with pytest.raises(pulsar.Refused, match="aborted"):
+            await of_pulsar.commit()
+    await both.commit()
+
+
+async def test_a_half_message_is_listed_diagnosed_and_rolled_back(
+    all_ports: World, pass_time
+) -> None:
+    world, admin = all_ports, all_ports.client.admin
+    async with rocketmq.connected(world.nodes[0].rocketmq_address, key=token_of("root")) as raw:
+        kept, dropped = await raw.send_half("t", b"kept"), await raw.send_half("t", b"dropped")
+        rows = sorted(await listed(world.client), key=lambda one: one.id)
+        await raw.end("t", kept)
+        pass_time()
+
+        (finding,) = (x for x in await admin.diagnose() if x.code == "transaction_open")
+        assert rows[1].transactional_id in finding.problem and rows[1].id in finding.command
+        async with world.visitor("root") as visitor:
+            page = await visitor.get(
+                "transactions", **{"transactions-filter": finding.subject.name}
+            )
+            question = await visitor.submit(page, "abort-transaction")
+            assert "No transaction is open" in (await visitor.confirm(question)).text
+
+        with pytest.raises(InvalidArgument, match="already committed"):
+            await admin.transactions.abort(rows[0].id)
+        with pytest.raises(rocketmq.Refused, match="rolled back"):
+            await raw.end("t", dropped)
+        assert rocketmq.bodies(await raw.take("t")) == [b"kept"]
+
+
+async def test_an_older_broker_is_named_and_not_asked_to_abort(world: World, monkeypatch) -> None:
+    topic, admin = await world.topic(), world.client.admin
+    transaction = await sdk_transaction(world.client, topic)
+    (row,) = await listed(world.client)
+    serve, leader_of = TransactionCalls.ListTransactions, Leaders.leader_of
+
+    async def unless_forwarded(self, request, reply):
+        if request.forwarded:
+            raise NotSupported("an older release")
+        await serve(self, request, reply)
+
+    async def older(self, *arguments, **options):
+        return replace(await leader_of(self, *arguments, **options), level=12)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TransactionCalls, "ListTransactions", unless_forwarded)
+        patch.setattr(Leaders, "leader_of", older)
+        assert "upgrade" in (await admin.transactions.list()).page.unanswered["b2"]
+        with pytest.raises(ConnectionFailed, match="broker b2 may have it"):
+            await admin.transactions.abort("nightly", namespace=row.namespace)
+        with pytest.raises(NotSupported, match="upgrade"):
+            await admin.transactions.abort(row.id, namespace=row.namespace)
+    await transaction.commit()
