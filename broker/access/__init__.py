@@ -8,6 +8,7 @@ Modules, in reading order:
 - `rules`: the permission that each operation requires
 - `acl_rules`: the ACLs that each operation requires
 - `pattern_rules`: which of RabbitMQ's three patterns it requires
+- `decision`: what allows or refuses an operation
 - `control`: identifies callers and authorizes operations
 - `authenticator`: verifies credentials through the providers, and caches the results
 - `authorizer`: asks a custom authorization provider, and caches the results

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from broker.access.rules import Resource
 from broker.api.internal_topics import TEMPORARY_PREFIX
+from broker.api.requests import NotPermitted
 from magnetar.mqtt_filters import split_grant_topic
 from tenants.acl_index import (
     ALTER,
@@ -79,7 +80,7 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     "policies.set": AclRule(ALTER_CONFIGS, only_denies=True),
     **_each(
         None,
-        "connections.list connections.close"
+        "connections.list connections.close access.refusals"
         " transactions.abort"
         " tenants.get namespaces.list namespaces.get namespaces.create namespaces.update"
         " permissions.list permissions.set acls.list acls.set users.list users.set",
@@ -160,17 +161,18 @@ def is_allowed(acls: CallerAcls, required: Required) -> bool:
     )
 
 
-def denial_message(role: str, required: Required, resource: Resource) -> str:
+def denial(role: str, required: Required, resource: Resource) -> NotPermitted:
     """Describe a denial, and the command that finds its ACL."""
     kind, namespace = required.resource_type, f"{resource.tenant}/{resource.namespace}"
     what = kind.replace("_", " ")
     target = f"a {what} that this request can reach"
     if required.name is not None:
         target = f"the {what} {required.name[:300]!r}"
-    return (
-        f"an ACL denies role {role!r} the operation {required.operation} on {target}; an"
-        " administrator of the tenant can delete it, and find it with: magnetar admin acls list"
-        f" {quote(namespace)} --permission deny"
+    command = f"magnetar admin acls list {quote(namespace)} --permission deny"
+    return NotPermitted.with_remedy(
+        f"an ACL denies role {role!r} the operation {required.operation} on {target}",
+        f"an administrator of the tenant can delete it, and find it with: {command}",
+        command,
     )
 
 

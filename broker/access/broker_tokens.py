@@ -14,6 +14,7 @@ from typing import Any, Final
 import jwt
 
 from broker.api.requests import Principal
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import Unauthorized
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
@@ -28,6 +29,7 @@ It is also the largest tolerated clock skew between brokers.
 
 _ALGORITHM: Final = "HS256"
 _BROKERS: Final = "magnetar-brokers"
+_CLIENT_FIELDS: Final = ("user", "address", "protocol", "library", "client_id", "connection_id")
 
 
 class BrokerTokens:
@@ -49,6 +51,8 @@ class BrokerTokens:
                 name: getattr(principal, name)
                 for name in ("peer", "role", "ends_ms", "problem", "groups", "token_id")
             }
+            if (client := principal.client) is not None:
+                claims["client"] = {name: getattr(client, name) for name in _CLIENT_FIELDS}
         return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
 
     def principal(self, peer: str, header: str) -> Principal | None:
@@ -70,6 +74,7 @@ class BrokerTokens:
             via=claims["sub"],
             groups=tuple(caller["groups"]),
             token_id=caller["token_id"],
+            forwarded_client=_client(claims.get("client")),
         )
 
     def _claims(self, token: str) -> dict[str, Any]:
@@ -86,6 +91,11 @@ class BrokerTokens:
             "invalid broker token: it is from another cluster, or the brokers' clocks differ by"
             f" more than {BROKER_TOKEN_S // 60} minutes"
         )
+
+
+def _client(given: dict[str, str] | None) -> ClientInfo | None:
+    """A broker of release 0.3 sends no client."""
+    return None if given is None else ClientInfo(*(given[name] for name in _CLIENT_FIELDS))
 
 
 def _derived(cluster_key: bytes) -> bytes:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from shlex import quote
@@ -12,13 +13,14 @@ from typing import Final
 
 from broker.access.control import AccessControl
 from broker.access.reauthorization import Reauthorizer
+from broker.access.refusals import LOGIN
 from broker.access.rules import LOOKUP, PRODUCE, Resource
 from broker.access.shares import Shares
 from broker.api.connection import Connection, Socket, TenantUse
 from broker.api.requests import ConnectionReplaced, Login, Principal, TooManyConnections
 from broker.settings import BrokerSettings
 from magnetar.errors import ConnectionFailed, MagnetarError
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
 from metadata.brokers import AMQP, GRPC, KAFKA, MQTT, PULSAR, ROCKETMQ
@@ -29,6 +31,8 @@ ONE_NAMESPACE: Final = frozenset({KAFKA, AMQP, MQTT})
 SPARE_LOGINS: Final = 256
 """How many connections may be logging in at a port that is otherwise full."""
 ID_BYTES: Final = 8
+CONNECTIONS_PER_TURN: Final = 2_000
+"""The number of connections to go through before yielding to the event loop."""
 
 _DISCONNECTED: Final = "the connection has ended; connect again"
 
@@ -116,9 +120,21 @@ class ConnectionRegister:
         """Return for each protocol the number of connections that have logged in."""
         return {protocol: port.admitted.total for protocol, port in self._ports.items()}
 
+    def count_of(self, tenant: str) -> int:
+        """Return the number of connections that count against a tenant's limit."""
+        return self._per_tenant[tenant]
+
     def refusals(self) -> Mapping[str, int]:
         """Return for each protocol how often a limit has refused a connection."""
         return {protocol: port.refused_total for protocol, port in self._ports.items()}
+
+    async def measure_rates(self, elapsed_s: float) -> None:
+        """Update the rates of all connections. `elapsed_s` is the time since the last call."""
+        for number, connection in enumerate([*self._by_id.values()], 1):
+            for use in connection.uses.values():
+                use.measure_rates(elapsed_s)
+            if not number % CONNECTIONS_PER_TURN:
+                await yield_to_loop()
 
     # --- opening
 
@@ -173,8 +189,9 @@ class ConnectionRegister:
         ):
             self.end(earlier, ConnectionReplaced("another connection has the same client id"))
         else:
-            self._check_limit(port, tenant)
-            self._make_room(port, account)
+            with self._recording_refusal(replace(principal, connection=connection), tenant):
+                self._check_limit(port, tenant)
+                self._make_room(port, account)
         if connection.client_key:
             port.by_client[connection.client_key] = connection
         port.logging_in.discard(connection.address.host, connection)
@@ -187,6 +204,14 @@ class ConnectionRegister:
         if connection.socket is not None:
             watched = replace(principal, login=connection.login, connection=None)
             self.reauthorizer.add(watched, "cluster.get", Resource(), _Watch(self, connection))
+
+    @contextmanager
+    def _recording_refusal(self, principal: Principal, tenant: str) -> Iterator[None]:
+        try:
+            yield
+        except TooManyConnections as error:
+            self._access.refusals.add(principal, LOGIN, Resource(tenant), error)
+            raise
 
     def _new_id(self, connection: Connection) -> str:
         """A plain number would tell a tenant how many connections the others open."""
@@ -236,7 +261,8 @@ class ConnectionRegister:
         if connection.error is not None:
             raise connection.error
         if (use := connection.uses.get(resource.tenant)) is None:
-            self._check_limit(self._ports[connection.protocol], resource.tenant)
+            with self._recording_refusal(principal, resource.tenant):
+                self._check_limit(self._ports[connection.protocol], resource.tenant)
             use = self._begin_use(connection, resource.tenant)
         use.add_topic(resource.topic, publishes=operation == PRODUCE)
         return use

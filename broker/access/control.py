@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from broker.access import acl_rules, pattern_rules
 from broker.access.authenticator import Authenticator, credentials_of
 from broker.access.authorizer import Authorizer
-from broker.access.refusals import Refusals
+from broker.access.decision import AllowedBy, Decision
+from broker.access.refusals import Refusals, claim_of
 from broker.access.rules import (
     DELETES_POLICIES,
     LOOKUP,
@@ -25,7 +26,6 @@ from broker.access.signatures import Signatures, Signed
 from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import NotPermitted, Principal
 from broker.settings import AuthenticationLimits
-from magnetar.admin.acl_values import PatternPermission
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import token_id
@@ -101,6 +101,14 @@ class AccessControl:
         return self._mode is not AccessControlMode.OFF
 
     @property
+    def mode(self) -> AccessControlMode:
+        return self._mode
+
+    @property
+    def superusers(self) -> frozenset[str]:
+        return self._superusers
+
+    @property
     def users(self) -> UserCache | None:
         """The broker's cache of stored users."""
         return self._users
@@ -116,6 +124,7 @@ class AccessControl:
         """
         if self._authenticator is None or self._brokers is None:
             return Principal(peer)
+        credentials = None
         try:
             if forwarded := self._brokers.principal(peer, header):
                 return forwarded
@@ -124,7 +133,7 @@ class AccessControl:
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
                 raise
-            return Principal(peer, problem=str(error))
+            return Principal(peer, problem=str(error), claimed=claim_of(credentials, tenant))
         return Principal(
             peer,
             found.role,
@@ -146,7 +155,7 @@ class AccessControl:
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
                 raise
-            return Principal(peer, problem=str(error))
+            return Principal(peer, problem=str(error), claimed=(signed.tenant, ""))
 
     async def find_user(self, login_name: str, tenant: str) -> UserRecord | None:
         """Return the stored user that a login name means on a connection to `tenant`.
@@ -220,13 +229,13 @@ class AccessControl:
         if self._mode is AccessControlMode.OFF or principal.is_broker:
             return
         try:
-            refusal = await self._refusal(principal.current, operation, resource)
+            refusal = await self.decide(principal.current, operation, resource)
         except MagnetarError:  # a permission cannot be read
             if self._enforced:
                 raise
             return
-        if refusal is not None:
-            self.refusals.add(principal.current, operation, resource, str(refusal), self._enforced)
+        if isinstance(refusal, Unauthorized):
+            self.refusals.add(principal.current, operation, resource, refusal, self._enforced)
             if self._enforced:
                 raise refusal
 
@@ -237,7 +246,8 @@ class AccessControl:
         """
         if not self._enforced or principal.is_broker:
             return True
-        return await self._refusal(principal.current, operation, resource) is None
+        decision = await self.decide(principal.current, operation, resource)
+        return not isinstance(decision, Unauthorized)
 
     async def topic_filter(self, principal: Principal, namespace: Resource) -> TopicFilter | None:
         """Return the filter for a list of a namespace's topics, or None if no ACL hides any."""
@@ -259,9 +269,13 @@ class AccessControl:
         self, principal: Principal, operation: str, resource: Resource
     ) -> None:
         """Like `check`, for a resource that is reached indirectly. Only a denial refuses it."""
-        acls = await self._acls_that_apply(principal, resource)
-        if acls is not None and acl_rules.denied(acls, operation, resource):
+        if await self.is_denied(principal, operation, resource):
             await self.check(principal, operation, resource)
+
+    async def is_denied(self, principal: Principal, operation: str, resource: Resource) -> bool:
+        """Return whether an ACL denies the caller the operation."""
+        acls = await self._acls_that_apply(principal, resource)
+        return acls is not None and acl_rules.denied(acls, operation, resource) is not None
 
     async def check_auto_creation(
         self, principal: Principal, topic: Resource, is_missing: Callable[[], Awaitable[bool]]
@@ -270,10 +284,15 @@ class AccessControl:
 
         Any grant on the topic allows that. With ACLs, it requires Create.
         """
-        if await self._acls_that_apply(principal, topic) is not None:
-            creating = topic.requiring(CREATE)
-            if await self._refusal(principal.current, LOOKUP, creating) and await is_missing():
-                await self.check(principal, LOOKUP, creating)
+        if await self.creation_refusal(principal, topic) and await is_missing():
+            await self.check(principal, LOOKUP, topic.requiring(CREATE))
+
+    async def creation_refusal(self, principal: Principal, topic: Resource) -> Unauthorized | None:
+        """Return the error that `check_auto_creation` raises if the topic is missing, or None."""
+        if await self._acls_that_apply(principal, topic) is None:
+            return None
+        decision = await self.decide(principal.current, LOOKUP, topic.requiring(CREATE))
+        return decision if isinstance(decision, Unauthorized) else None
 
     async def _acls_that_apply(self, principal: Principal, resource: Resource) -> CallerAcls | None:
         """Return None if the namespace has no ACLs, or if the caller is exempt from them."""
@@ -298,12 +317,11 @@ class AccessControl:
         roles = principal.names_in(resource.tenant)
         return sorted({one.topic for one in grants if one.topic and one.role in roles})
 
-    async def _refusal(
-        self, principal: Principal, operation: str, resource: Resource
-    ) -> Unauthorized | None:
+    async def decide(self, principal: Principal, operation: str, resource: Resource) -> Decision:
+        """Return what allows an operation, or the error that refuses it. Requires `on`."""
         need = RULES.get(operation, Need.CLUSTER)
         if need is Need.NOTHING:
-            return None
+            return AllowedBy.ANY_ROLE
         if principal.problem:
             return Unauthorized(principal.problem)
         if principal.ends_ms is not None and principal.ends_ms <= self._clock.wall_ms():
@@ -319,7 +337,7 @@ class AccessControl:
                 )
         role, roles = principal.role, principal.names_in("")
         if roles & self._superusers:
-            return None
+            return AllowedBy.SUPERUSER
         is_restricted = bool(self._metrics_roles or principal.tenant)  # they name all tenants
         if operation == METRICS and is_restricted and not roles & self._metrics_roles:
             return NotPermitted(
@@ -327,8 +345,10 @@ class AccessControl:
                 " the roles given with --metrics-role"
             )
         is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
-        if need is Need.ROLE or (is_for_peers and self._replicates(roles, resource.tenant)):
-            return None
+        if need is Need.ROLE:
+            return AllowedBy.ANY_ROLE
+        if is_for_peers and self._replicates(roles, resource.tenant):
+            return AllowedBy.REPLICATION
         if principal.tenant and (need is Need.CLUSTER or resource.tenant != principal.tenant):
             return _outside_own_tenant(principal, need, operation, resource)
         if need is Need.CLUSTER or not resource.tenant:
@@ -337,11 +357,11 @@ class AccessControl:
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers; add"
                 f" the role with the brokers' --superuser option{for_peer if is_for_peers else ''}"
             )
-        return await self._refusal_in_tenant(principal, need, operation, resource)
+        return await self._decide_in_tenant(principal, need, operation, resource)
 
-    async def _refusal_in_tenant(
+    async def _decide_in_tenant(
         self, principal: Principal, need: Need, operation: str, resource: Resource
-    ) -> NotPermitted | None:
+    ) -> Decision:
         assert self._grants_cache is not None
         role, authorizer = principal.role, self._authorizer
         roles = principal.names_in(resource.tenant)
@@ -354,7 +374,7 @@ class AccessControl:
             acls = None if index is None else index.of(roles, principal.host)
             patterns = [by_role[one] for one in sorted(roles & by_role.keys())] if by_role else []
         if acls is not None and (denied := acl_rules.denied(acls, operation, resource)):
-            return NotPermitted(acl_rules.denial_message(role, denied, resource))
+            return acl_rules.denial(role, denied, resource)
         decision = authorizer and await authorizer.decide(principal, need, operation, resource)
         if authorizer and decision is False:
             return NotPermitted(
@@ -362,28 +382,27 @@ class AccessControl:
                 f" {authorizer.name} refuses it"
             )
         if decision or roles.intersection(await self._grants_cache.administrators(resource.tenant)):
-            return await self._refusal_to_delete(role, operation, resource)
-        if need is not Need.TENANT and any(
-            one.role in roles and _allows(one, need, resource) for one in grants
-        ):
-            return None
+            basis = AllowedBy.PROVIDER if decision else AllowedBy.ADMINISTRATOR
+            return await self._refusal_to_delete(role, operation, resource) or basis
+        for grant in () if need is Need.TENANT else grants:
+            if grant.role in roles and _allows(grant, need, resource):
+                return grant
         required = acl_rules.allowable(operation, resource) if resource.namespace else []
         missing = [one for one in required if acls is None or not acl_rules.is_allowed(acls, one)]
         if required and not missing:
-            return await self._refusal_to_delete(role, operation, resource)
+            return await self._refusal_to_delete(role, operation, resource) or required
         if patterns and (wanted := await self._required_pattern(operation, resource)):
-            return _pattern_refusal(role, wanted, patterns, resource)
+            met = next((one for one in patterns if wanted.is_met_by([one])), None)
+            return met or pattern_rules.refusal(role, wanted, patterns[0], resource)
         by_acl = ""
         if missing and (acls is not None or not resource.topic) and missing[0].name is not None:
             by_acl = acl_rules.allowing_command(principal.name, missing[0], resource)
-            by_acl = f"; or, for this alone: {by_acl}"
-        if need is Need.TENANT:
-            return NotPermitted(
-                f"role {role!r} may not do {operation} on {resource}, which is for administrators"
-                " of the tenant; an administrator or a superuser can run: magnetar admin"
-                f" permissions grant {quote(role)} admin --tenant {quote(resource.tenant)}{by_acl}"
-            )
-        return NotPermitted(_missing(role, need, resource, grants) + by_acl)
+        error = _missing(role, need, operation, resource, grants)
+        if not by_acl:
+            return error
+        remedy = f"{str(error).removeprefix(f'{error.problem}; ')}; or, for this alone: {by_acl}"
+        commands = (*error.commands, by_acl) if acls is None else (by_acl, *error.commands)
+        return NotPermitted.with_remedy(error.problem, remedy, *commands)
 
     async def _required_pattern(
         self, operation: str, resource: Resource
@@ -424,14 +443,6 @@ class AccessControl:
         return None
 
 
-def _pattern_refusal(
-    role: str, wanted: pattern_rules.Required, held: list[PatternPermission], resource: Resource
-) -> NotPermitted | None:
-    if wanted.is_met_by(held):
-        return None
-    return NotPermitted(pattern_rules.refusal_message(role, wanted, held[0], resource))
-
-
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
     if grant.topic not in ("", resource.topic):
         return False
@@ -444,12 +455,23 @@ def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
     )
 
 
-def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant]) -> str:
+def _missing(
+    role: str, need: Need, operation: str, resource: Resource, grants: Collection[Grant]
+) -> NotPermitted:
     """Describe the permission that a role lacks, and the command that grants the permission.
 
     A new grant replaces the old one, so the command also lists the role's existing actions on the
     resource.
     """
+    start = f"magnetar admin permissions grant {quote(role)}"
+    if need is Need.TENANT:
+        command = f"{start} admin --tenant {quote(resource.tenant)}"
+        return NotPermitted.with_remedy(
+            f"role {role!r} may not do {operation} on {resource}, which is for administrators of"
+            " the tenant",
+            f"an administrator or a superuser can run: {command}",
+            command,
+        )
     held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
     action = "ACTION" if need is Need.USE else need.value
     if held is not None:
@@ -462,10 +484,11 @@ def _missing(role: str, need: Need, resource: Resource, grants: Collection[Grant
         else (f"--namespace {quote(f'{resource.tenant}/{resource.namespace}')}")
     )
     subscription = f" with the subscription {resource.subscription!r}" * bool(resource.subscription)
-    return (
-        f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}; an"
-        f" administrator of the tenant can run: magnetar admin permissions grant {quote(role)}"
-        f" {action} {where}"
+    choices = ("produce,consume", "produce", "consume") if need is Need.USE else (action,)
+    return NotPermitted.with_remedy(
+        f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}",
+        f"an administrator of the tenant can run: {start} {action} {where}",
+        *(f"{start} {one} {where}" for one in choices),
     )
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
-from shlex import quote
+from dataclasses import replace
+from shlex import join, quote
 from typing import Final, NamedTuple
 
 from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, STATS, Resource
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
+from broker.api.requests import NotPermitted
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
 from tenants.acl_index import DESCRIBE
@@ -19,6 +22,7 @@ ANY_PATTERN: Final = "any"
 """It is enough to have a pattern permission in the namespace, even one that matches nothing."""
 LIST: Final = "exchanges.list"
 
+_SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 _ON_NAMES: Final[Mapping[str, str]] = {
     "exchanges.get": ANY_PATTERN,
     "queues.get": ANY_PATTERN,
@@ -71,11 +75,17 @@ def on_topic(operation: str, resource: Resource, queue: str) -> Required | None:
     return None
 
 
-def refusal_message(role: str, required: Required, held: PatternPermission, where: Resource) -> str:
-    """Describe the pattern that does not match, and the command that changes it."""
-    return (
+def refusal(
+    role: str, required: Required, held: PatternPermission, where: Resource
+) -> NotPermitted:
+    """Describe the pattern that does not match, and the command that adds the name to it."""
+    pattern, name = getattr(held, required.kind), _SPECIAL.sub(r"\\\g<0>", required.name)
+    wider = replace(held, **{required.kind: f"{pattern}|^{name}$" if pattern else f"^{name}$"})
+    start = f"magnetar admin permissions set-patterns {quote(held.role)}"
+    end = f"--namespace {quote(f'{where.tenant}/{where.namespace}')}"
+    return NotPermitted.with_remedy(
         f"role {role!r} may not {required.kind} {quoted(required.name)}: its {required.kind}"
-        f" pattern is {quoted(getattr(held, required.kind))}; an administrator of the tenant can"
-        f" run: magnetar admin permissions set-patterns {quote(held.role)} CONFIGURE WRITE READ"
-        f" --namespace {quote(f'{where.tenant}/{where.namespace}')}"
+        f" pattern is {quoted(pattern)}",
+        f"an administrator of the tenant can run: {start} CONFIGURE WRITE READ {end}",
+        f"{start} {join((wider.configure, wider.write, wider.read))} {end}",
     )

@@ -87,6 +87,7 @@ RULES: Final[Mapping[str, Need]] = {
     "brokers.drain": Need.CLUSTER,
     "brokers.move_topic": Need.CLUSTER,
     "access.list": Need.CLUSTER,
+    "access.refusals": Need.TENANT,
     "access.revoke": Need.CLUSTER,
     "tenants.list": Need.CLUSTER,
     "tenants.get": Need.TENANT,

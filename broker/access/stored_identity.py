@@ -19,10 +19,7 @@ class StoredIdentity(Identity):
 
     @classmethod
     def of(cls, user: UserRecord, secret: Verifier | str | AccessKeyRecord) -> StoredIdentity:
-        role, *groups = (
-            tenant_role(user.tenant, one) if user.tenant else one
-            for one in (user.name, *user.groups)
-        )
+        role, *groups = roles_of(user)
         return cls(role, groups=tuple(groups), user=user, secret=secret)
 
     async def is_current(self, users: UserCache) -> bool:
@@ -35,3 +32,9 @@ class StoredIdentity(Identity):
         return now is self.user or any(
             self.secret in (one.imported_hash, *one.verifiers) for one in now.passwords
         )
+
+
+def roles_of(user: UserRecord) -> list[str]:
+    """Return the role of a stored user, followed by those of its groups."""
+    names = (user.name, *user.groups)
+    return [tenant_role(user.tenant, one) if user.tenant else one for one in names]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
 
@@ -15,6 +16,7 @@ MAX_TEXT_CHARACTERS: Final = 200
 MAX_TOPICS: Final = 1_000
 """How many topics are remembered per connection, tenant and direction. The oldest is forgotten."""
 SPARE_SESSIONS: Final = 16
+NO_TRAFFIC: Final[tuple[int, ...]] = (0, 0, 0, 0)
 
 
 class RevocableSession(Protocol):
@@ -47,10 +49,16 @@ class TenantUse:
         "messages_in",
         "messages_out",
         "published",
+        "rates",
+        "sampled",
     )
 
     def __init__(self) -> None:
         self.messages_in = self.bytes_in = self.messages_out = self.bytes_out = 0
+        self.sampled = NO_TRAFFIC
+        """The counters at the last `measure_rates`."""
+        self.rates: tuple[float, ...] = NO_TRAFFIC
+        """Per second: messages in, bytes in, messages out and bytes out."""
         self.published: dict[str, None] = {}
         self.consumed: dict[str, None] = {}
         self.error: MagnetarError | None = None
@@ -72,6 +80,15 @@ class TenantUse:
         """Count what was delivered to the client."""
         self.messages_out += messages
         self.bytes_out += size_bytes
+
+    def measure_rates(self, elapsed_s: float) -> None:
+        """Set `rates` from the growth of the counters since the last call."""
+        now = self.messages_in, self.bytes_in, self.messages_out, self.bytes_out
+        if now == self.sampled:
+            self.rates = NO_TRAFFIC
+            return
+        self.rates = tuple((a - b) / elapsed_s for a, b in zip(now, self.sampled, strict=True))
+        self.sampled = now
 
 
 class Connection:
@@ -141,6 +158,11 @@ class Connection:
         self.client_name = _text(name) or self.client_name
         self.client_version = _text(version) or self.client_version
         self.client_id = _text(client_id) or self.client_id
+
+    def client_of(self, role: str) -> ClientInfo:
+        """Return what the statistics of a topic show of this connection."""
+        library = f"{self.client_name} {self.client_version}".strip()
+        return ClientInfo(role, str(self.address), self.protocol, library, self.client_id, self.id)
 
     def add_session(self, tenant: str, session: RevocableSession) -> None:
         """End the session when the connection, or its use of the tenant, is closed."""

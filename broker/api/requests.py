@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 from broker.api.connection import Connection, TenantUse
 from broker.selector import MessageFilter
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -22,6 +23,7 @@ from magnetar.identity import Credentials, Identity
 from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
+from metadata.brokers import GRPC, HTTP
 from metadata.layouts import Layout
 from tenants.roles import split_role
 
@@ -47,6 +49,17 @@ class NotServing(ConnectionFailed):
 
 class NotPermitted(Unauthorized):
     """The caller is authenticated, but lacks the permission."""
+
+    problem = ""
+    """The message without its remedy, if there are `commands`."""
+    commands: tuple[str, ...] = ()
+    """Alternative commands with which an administrator can find or grant what is needed."""
+
+    @classmethod
+    def with_remedy(cls, problem: str, remedy: str, *commands: str) -> NotPermitted:
+        error = cls(f"{problem}; {remedy}")
+        error.problem, error.commands = problem, commands
+        return error
 
 
 class CredentialsEnded(ConnectionFailed):
@@ -129,6 +142,21 @@ class Principal:
     """The caller's protocol, for statistics. Empty means Magnetar's own."""
     connection: Connection | None = field(default=None, compare=False, repr=False)
     """The caller's entry in the register of connections, if it has one. It is never forwarded."""
+    forwarded_client: ClientInfo | None = field(default=None, compare=False, repr=False)
+    """The `client` at the broker that forwarded the request."""
+    claimed: tuple[str, str] = field(default=("", ""), compare=False, repr=False)
+    """The tenant and the user name that a failed login gave. They prove nothing."""
+
+    @property
+    def client(self) -> ClientInfo | None:
+        """What statistics show of the caller, or None if it is a broker."""
+        if self.is_broker or self.forwarded_client is not None:
+            return self.forwarded_client
+        if (connection := self.connection) is not None:
+            return connection.client_of(self.role)
+        if self.peer.startswith(("ipv4:", "ipv6:")):
+            return ClientInfo(self.role, str(self.address), self.protocol or GRPC)
+        return ClientInfo(self.role, self.peer, self.protocol or HTTP)
 
     @property
     def current(self) -> Principal:
@@ -480,6 +508,8 @@ class OpenConsumer:
     """The client's host. The broker sets this field."""
     peer: str = ""
     """The client's connection, as in `Principal.peer`. The broker sets this field."""
+    client: ClientInfo | None = None
+    """Who the client is, for statistics. The broker sets this field."""
     joining: Joining = Joining.NEW
     whole_topic: bool = False
     """True if the consumer or reader takes all partitions of a topic, and follows resizes.

@@ -6,11 +6,12 @@ from base64 import b64encode
 from dataclasses import replace
 from typing import Final
 
+from broker.access.refusals import LOGIN, claim_of_name
 from broker.access.rules import Resource
 from broker.api.connection import Connection
 from broker.api.requests import Login, Principal
 from broker.service.broker import Broker
-from magnetar.errors import Unauthorized
+from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.users import UserRecord, Verifier
 
@@ -73,6 +74,11 @@ class ConnectionCredentials:
             login.renew(found)
         if self.connection.login is not None:
             self.connection.login.renew(found)
+
+    def refused(self, error: MagnetarError, tenant: str, name: str = "") -> None:
+        """Record a login that has failed outside access control. The client gave both names."""
+        found = replace(self.principal, claimed=claim_of_name(name, tenant))
+        self._broker.access.refusals.add(self._on_connection(found), LOGIN, Resource(), error)
 
     async def admit(self, namespace: Resource | None = None) -> None:
         """Finish the first login. Raises TooManyConnections.

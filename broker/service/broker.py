@@ -67,7 +67,7 @@ from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
-from metadata.brokers import broker_at
+from metadata.brokers import HTTP, ROCKETMQ, broker_at
 from metadata.levels import EXTENDED_FILTERS, FIFO_SUBSCRIPTIONS, GROUP_POLICIES
 from metadata.store import Cancel, SessionState
 
@@ -287,6 +287,8 @@ class Broker:
             producer_name, producer_epoch, reply, ended, access
         )
         session.host, session.protocol = principal.host, principal.protocol
+        if (client := principal.client) and client.protocol not in (HTTP, ROCKETMQ):
+            session.client = client  # the gateway's producers serve many clients
         if schema is not None and self.schemas.is_on:
             try:  # only now, so that a refused producer adds no version
                 known = known or await self.schemas.register(name, schema, principal)
@@ -346,7 +348,8 @@ class Broker:
         use = self.connections.use(principal, CONSUME, resource)
         opened = await self._locator.open(name, must_exist=request.must_exist)
         request = await self.topic_subscriptions.admit(
-            opened, replace(request, host=principal.host, peer=principal.peer)
+            opened,
+            replace(request, host=principal.host, peer=principal.peer, client=principal.client),
         )
         session = await opened.open_consumer(request, deliver, ended, backlog_bytes, on_event)
         session.protocol = principal.protocol
@@ -374,9 +377,8 @@ class Broker:
         results: list[PullResult] = []
 
         async def pull() -> None:
-            results.append(
-                await opened.pulls.receive(replace(opening, host=principal.host), request)
-            )
+            known = replace(opening, host=principal.host, client=principal.client)
+            results.append(await opened.pulls.receive(known, request))
 
         resource = Resource.of(name, opening.subscription)
         try:

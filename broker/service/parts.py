@@ -454,7 +454,7 @@ class BrokerParts:
             settings.broker_id,
             clock,
         )
-        self.history = BrokerHistory(self.registry, self.inventory, clock)
+        self.history = BrokerHistory(self.registry, self.inventory, self.connections, clock)
         self.departures = Departures(self.directory, clock)
         self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
 

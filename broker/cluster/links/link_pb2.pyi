@@ -255,6 +255,10 @@ class Attach(_message.Message):
     CHANNEL_FIELD_NUMBER: _builtins.int
     PREFETCH_FIELD_NUMBER: _builtins.int
     NO_ACK_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    LIBRARY_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
     consumer: _builtins.int
     name: _builtins.str
     exclusive: _builtins.bool
@@ -270,6 +274,10 @@ class Attach(_message.Message):
     channel: _builtins.int
     prefetch: _builtins.int
     no_ack: _builtins.bool
+    user: _builtins.str
+    address: _builtins.str
+    library: _builtins.str
+    client_id: _builtins.str
     def __init__(
         self,
         *,
@@ -284,10 +292,14 @@ class Attach(_message.Message):
         channel: _builtins.int = ...,
         prefetch: _builtins.int = ...,
         no_ack: _builtins.bool = ...,
+        user: _builtins.str = ...,
+        address: _builtins.str = ...,
+        library: _builtins.str = ...,
+        client_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "connection", b"connection", "consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "is_unlimited", b"is_unlimited", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "channel", b"channel", "client_id", b"client_id", "connection", b"connection", "consumer", b"consumer", "exclusive", b"exclusive", "host", b"host", "is_unlimited", b"is_unlimited", "library", b"library", "name", b"name", "no_ack", b"no_ack", "prefetch", b"prefetch", "priority", b"priority", "protocol", b"protocol", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

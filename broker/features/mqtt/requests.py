@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
 from functools import partial
+from shlex import quote
 
+from broker.access.decision import Decision
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.connection import RevocableSession
 from broker.api.internal_topics import EXCHANGE_PREFIX
@@ -15,6 +18,8 @@ from broker.cluster.links.server import LinkServer
 from broker.features.context import RequestContext
 from broker.features.mqtt.links.link import MqttLink
 from broker.features.mqtt.reasons import Reason
+from magnetar.admin.access_values import AccessQuestion
+from magnetar.errors import Unauthorized
 from magnetar.mqtt_filters import (
     DEFAULT_TOPIC,
     JOINED_EXCHANGE,
@@ -26,7 +31,9 @@ from magnetar.topic import TopicName
 
 SUBSCRIPTION = "mqtt"
 """The subscription name that a grant's prefix has to allow."""
-_REMEDY = "see the option --mqtt-filter of `magnetar admin permissions grant`"
+MAX_RECORDED_CHARACTERS = 1_000
+_GRANT = "magnetar admin permissions grant"
+_REMEDY = f"see the option --mqtt-filter of `{_GRANT}`"
 
 
 @dataclass(slots=True)
@@ -64,11 +71,14 @@ class MqttRequests:
         access, whole = self._access, Resource.of(topic, SUBSCRIPTION, is_fixed=True)
         rights, used = await self._granted(principal, topic, client_id)
         if not used:
-            error = NotPermitted(
+            error = NotPermitted.with_remedy(
                 f"role {principal.role!r} has no grant on {topic.full}, nor on an MQTT filter that"
-                f" fits its name and client id; {_REMEDY}"
+                " fits its name and client id",
+                _REMEDY,
+                f"{_GRANT} {quote(principal.role)} produce,consume --topic {quote(topic.full)}",
             )
-            access.refusals.add(principal, LOOKUP, whole, str(error), True)
+            question = _question(CONSUME, topic, "#", client_id)
+            access.refusals.add(principal, LOOKUP, whole, error, question=question)
             raise error
         if topic.persistent and access.on:  # a grant on a filter also allows creating the topic
             creating = next((one for _, one in used if one.is_mqtt_filter), whole)
@@ -93,7 +103,7 @@ class MqttRequests:
         if rights.allow(operation, mqtt_filter):
             await self._apply_denials(principal, topic, rights)
         if not rights.allow(operation, mqtt_filter):
-            raise self.refusal(principal, operation, topic, mqtt_filter)
+            raise self.refusal(principal, operation, topic, mqtt_filter, "")
         return rights
 
     async def _granted(
@@ -108,11 +118,8 @@ class MqttRequests:
                 used.append((operation, whole))
                 continue
             filters = rights.filters[operation] = []
-            for name in await access.granted_topics(principal, whole):
-                resource = replace(whole, topic=name, is_mqtt_filter=True)
-                granted, template = split_grant_topic(name)
-                found = granted == topic.full and _filled_in(template, principal.name, client_id)
-                if found and await access.allows(principal, operation, resource):
+            async for found, resource in self._own_filters(principal, topic, client_id):
+                if await access.allows(principal, operation, resource):
                     filters.append(found)
                     used.append((operation, resource))
         return rights, used
@@ -125,15 +132,8 @@ class MqttRequests:
         Its messages are routed later and without it, so they can reach any queue. Return the
         operations and resources that no ACL denies now.
         """
-        may_be_joined = self._access.on and topic.local == DEFAULT_TOPIC
-        if not (may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic):
-            return []
         not_denied = []
-        exchange = replace(topic, local=EXCHANGE_PREFIX + JOINED_EXCHANGE)
-        for right, operation, resource in [
-            (PRODUCE, PRODUCE, Resource(topic.tenant, topic.namespace)),
-            (CONSUME, "exchanges.bind", Resource.of(exchange)),
-        ]:
+        for right, operation, resource in await self._joined_checks(topic):
             if rights.filters.get(right) == []:
                 continue
             try:
@@ -144,15 +144,58 @@ class MqttRequests:
                 not_denied.append((operation, resource))
         return not_denied
 
+    async def _own_filters(
+        self, principal: Principal, topic: TopicName, client_id: str
+    ) -> AsyncIterator[tuple[str, Resource]]:
+        """Yield the filters of the caller's grants on a topic, with their resources."""
+        whole = Resource.of(topic, SUBSCRIPTION, is_fixed=True)
+        for name in await self._access.granted_topics(principal, whole):
+            granted, template = split_grant_topic(name)
+            if found := granted == topic.full and _filled_in(template, principal.name, client_id):
+                yield found, replace(whole, topic=name, is_mqtt_filter=True)
+
+    async def _joined_checks(self, topic: TopicName) -> list[tuple[str, str, Resource]]:
+        """Return for each right of a joined topic's clients what no ACL may deny them."""
+        may_be_joined = self._access.on and topic.local == DEFAULT_TOPIC
+        if not (may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic):
+            return []
+        exchange = replace(topic, local=EXCHANGE_PREFIX + JOINED_EXCHANGE)
+        return [
+            (PRODUCE, PRODUCE, Resource(topic.tenant, topic.namespace)),
+            (CONSUME, "exchanges.bind", Resource.of(exchange)),
+        ]
+
+    async def decide(
+        self, principal: Principal, operation: str, topic: TopicName, name: str, client_id: str
+    ) -> Decision:
+        """Return what allows or refuses an operation on an MQTT topic, for a new connection."""
+        access = self._access
+        for right, needed, resource in await self._joined_checks(topic):
+            if right == operation and await access.is_denied(principal, needed, resource):
+                return await access.decide(principal, needed, resource)
+        whole = Resource.of(topic, SUBSCRIPTION, is_fixed=True)
+        decision = await access.decide(principal, operation, whole)
+        if not isinstance(decision, Unauthorized):
+            return decision
+        async for found, resource in self._own_filters(principal, topic, client_id):
+            if covers(found, name):
+                by_filter = await access.decide(principal, operation, resource)
+                if not isinstance(by_filter, Unauthorized):
+                    return by_filter
+        is_missing_grant = isinstance(decision, NotPermitted) and decision.commands
+        if not is_missing_grant or await access.is_denied(principal, operation, whole):
+            return decision
+        return _not_granted(principal, operation, topic, name)
+
     def refusal(
-        self, principal: Principal, operation: str, topic: TopicName, name: str
+        self, principal: Principal, operation: str, topic: TopicName, name: str, client_id: str
     ) -> NotPermitted:
         """Record that `Rights` do not allow an operation on an MQTT topic, and return the error."""
-        action = operation.removeprefix("topics.")
-        error = NotPermitted(
-            f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}; {_REMEDY}"
+        error = _not_granted(principal, operation, topic, name)
+        question = _question(operation, topic, name, client_id)
+        self._access.refusals.add(
+            principal, operation, Resource.of(topic), error, question=question
         )
-        self._access.refusals.add(principal, operation, Resource.of(topic), str(error), True)
         return error
 
     async def max_message_bytes(self, topic: TopicName) -> int:
@@ -184,6 +227,26 @@ class MqttRequests:
         link = self.links[topic.full]
         create = link.has_new_clients and (await self._resolver.resolve(topic)).auto_create_topics
         return await self._server.owner_of(topic, unreachable, create=create)
+
+
+def _question(operation: str, topic: TopicName, name: str, client_id: str) -> AccessQuestion:
+    place = f"{topic.tenant}/{topic.namespace}"
+    return AccessQuestion(
+        "publish-mqtt" if operation == PRODUCE else "subscribe-mqtt",
+        name[:MAX_RECORDED_CHARACTERS],
+        place if topic.local == DEFAULT_TOPIC else f"{place}/{topic.local}",
+        client_id=client_id,
+    )
+
+
+def _not_granted(principal: Principal, operation: str, topic: TopicName, name: str) -> NotPermitted:
+    action = operation.removeprefix("topics.")
+    return NotPermitted.with_remedy(
+        f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}",
+        _REMEDY,
+        f"{_GRANT} {quote(principal.role)} {action} --topic {quote(topic.full)} --mqtt-filter"
+        f" {quote(name)}",
+    )
 
 
 def _filled_in(template: str, role: str, client_id: str) -> str:

@@ -23,6 +23,7 @@ from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryView, Formats, parse_prefix, select
 from magnetar.errors import (
     ConnectionFailed,
@@ -194,6 +195,7 @@ class QueueSession:
             SubscriptionKind.SHARED,
             consumer_name=attach.name,
             host=attach.host,
+            client=_client_of(attach),
             entry_formats=Formats.ALL,
             priority_level=-attach.priority,
         )
@@ -375,3 +377,17 @@ class QueueSession:
         purged = await self._subscription.backlog_expiry.expire_older_than(ALL_AGES_MS)
         await self._subscription.flushed()
         return pb.Response(messages=purged)
+
+
+def _client_of(attach: pb.Attach) -> ClientInfo | None:
+    """Return None for the consumer of `basic.get`, and for one at a broker of release 0.3."""
+    if not attach.address:
+        return None
+    return ClientInfo(
+        attach.user,
+        attach.address,
+        attach.protocol,
+        attach.library,
+        attach.client_id,
+        attach.connection,
+    )

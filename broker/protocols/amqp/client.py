@@ -10,7 +10,9 @@ from broker.access.rules import Resource
 from broker.api.connection import Socket, TenantUse
 from broker.features.queues.exchanges.appender import Publisher
 from broker.features.queues.routing.message import Message
+from broker.features.queues.routing.names import queue_topic
 from broker.features.queues.routing.table import Table
+from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.tcp_port import WriteBuffer, certificate_of, register
@@ -43,7 +45,7 @@ class Client:
         self.credentials = ConnectionCredentials(broker, self.connection, certificate_of(transport))
         self.principal = self.credentials.principal
         self.connection_id = f"{broker.random.getrandbits(96):x}"
-        self.publisher = Publisher(self.connection_id)
+        self.publisher = Publisher(self.connection_id, self._note_queue)
         self.user = self.namespace = ""
         self.client_properties: Table = {}
         self.max_frame_bytes = MIN_FRAME_BYTES
@@ -69,6 +71,11 @@ class Client:
     def use(self, operation: str, resource: Resource) -> None:
         """Note an authorized PRODUCE or CONSUME in the register. Raises TooManyConnections."""
         self.traffic = self.broker.connections.use(self.principal, operation, resource)
+
+    def _note_queue(self, queue: Queue) -> None:
+        """List the connection among the publishers of a queue that an exchange has routed to."""
+        if queue is not MQTT_SESSIONS and not queue.holds_delayed:
+            self.traffic.add_topic(queue_topic(self.namespace, queue).full, publishes=True)
 
     def hold(self, queue: str) -> None:
         """Delete this queue at the end, if it is exclusive to this connection."""

@@ -188,6 +188,7 @@ class Consuming:
         if queue == REPLY_TO:
             queue = await self._declare_reply_queue(tag, no_ack)
         consumer = Consumer(self, tag, await self._receiver(queue), self._prefetch, no_ack)
+        who = client.connection.client_of(client.principal.role)
         attach = Attach(
             name=tag,
             exclusive=exclusive,
@@ -195,6 +196,10 @@ class Consuming:
             host=client.address.host,
             protocol=AMQP,
             connection=client.connection.id,
+            user=who.user,
+            address=who.address,
+            library=who.library,
+            client_id=who.client_id,
             channel=self.number,
             prefetch=self._prefetch,
             no_ack=no_ack,

@@ -75,10 +75,12 @@ async def shake_hands(
             client.principal, client.namespace
         )
     except (InvalidArgument, TopicNotFound):
-        raise Refusal(
+        refusal = Refusal(
             Code.NOT_ALLOWED,
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",
-        ) from None
+        )
+        client.credentials.refused(refusal, client.namespace.partition("/")[0], client.user)
+        raise refusal from None
     await client.credentials.admit(Resource.named(namespace=client.namespace))
     client.send(0, Method.CONNECTION_OPEN_OK, "")
 

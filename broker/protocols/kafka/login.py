@@ -23,6 +23,7 @@ from broker.protocols.kafka.messages.cluster import (
     SaslHandshakeResponse,
 )
 from broker.protocols.kafka.scram import ScramExchange
+from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.users import UserRecord, Verifier
@@ -83,6 +84,10 @@ class Login:
             return SaslHandshakeResponse(Code.ILLEGAL_SASL_STATE, MECHANISMS)
         if request.mechanism not in MECHANISMS:
             self.has_failed = True
+            problem = (
+                f"unknown mechanism {quoted(request.mechanism)}; use {' or '.join(MECHANISMS)}"
+            )
+            self._client.credentials.refused(Unauthorized(problem), "")
             return SaslHandshakeResponse(Code.UNSUPPORTED_SASL_MECHANISM, MECHANISMS)
         self._mechanism = request.mechanism
         self.expects_bare_token = self._client.header.version == 0
@@ -139,8 +144,10 @@ class Login:
         exchange.read_proof(final)
         proved = [one for one in verifiers if exchange.proves(one.stored_key)]
         if user is None or not proved:
+            error = Unauthorized(WRONG_PASSWORD)
+            self._client.credentials.refused(error, namespace.tenant, name)
             await self._client.broker.access.scram.failed(name)
-            raise Unauthorized(WRONG_PASSWORD)
+            raise error
         self._check_namespace(namespace)
         await self._client.credentials.log_in_user(user, proved[0], again=self.is_in_use)
         await self._finish(namespace)

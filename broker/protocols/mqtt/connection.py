@@ -256,7 +256,9 @@ class MqttConnection(asyncio.Protocol):
         (principal, topic, rights), message = self._login, event.message
         if not rights.filters or rights.allow(PRODUCE, message.topic):
             return True
-        error = self._broker.mqtt.refusal(principal, PRODUCE, topic, message.topic)
+        error = self._broker.mqtt.refusal(
+            principal, PRODUCE, topic, message.topic, self._entry.client_id
+        )
         kind = Event.PUBREC if message.qos == 2 else Event.PUBACK
         reason = Reason.NOT_AUTHORIZED
         self.received(
@@ -268,7 +270,9 @@ class MqttConnection(asyncio.Protocol):
         principal, topic, rights = self._login
         for one in event.filters:
             if not (one.reason or rights.allow(CONSUME, without_share(one.filter))):
-                self._broker.mqtt.refusal(principal, CONSUME, topic, one.filter)
+                self._broker.mqtt.refusal(
+                    principal, CONSUME, topic, without_share(one.filter), self._entry.client_id
+                )
                 one.reason = Reason.NOT_AUTHORIZED
 
     # --- logging in
@@ -283,16 +287,18 @@ class MqttConnection(asyncio.Protocol):
         is_from_other_site = self._websocket is not None and self._websocket.is_from_other_site
         certificate = b"" if is_from_other_site else certificate_of(self._transport)
         credentials = ConnectionCredentials(broker, self._entry, certificate)
-        has_id = bool(connect.client_id)
+        has_id, is_known = bool(connect.client_id), False
         try:
             self._login: Accepted = await log_in(
                 broker, credentials, login, self._codec.version, self
             )
+            is_known = True
             max_bytes = await broker.mqtt.max_message_bytes(self._login.topic)
             self._admit(connect.client_id)
             link = broker.mqtt.link(self._login.topic)
             self._number, self._link = await link.add(self), link
         except (InvalidArgument, TopicNotFound) as error:  # the user name chooses the topic
+            credentials.refused(error, self._login.topic.tenant if is_known else "")
             self.end(Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)))
             return
         except MagnetarError as error:

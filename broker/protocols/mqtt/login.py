@@ -66,13 +66,15 @@ async def log_in(
     except NotPermitted:
         raise
     except (Unauthorized, InvalidArgument) as error:
+        if isinstance(error, InvalidArgument):  # access control has recorded the others
+            credentials.refused(error, "")
         raise Refusal(Reason.BAD_USER_NAME_OR_PASSWORD, str(error)) from None
     principal = credentials.principal
     rights = await broker.mqtt.authorize(principal, topic, connect.client_id, connection)
     if is_reserved(will.topic):
         raise reserved_refusal(will.topic)
     if will.topic and not rights.allow(PRODUCE, will.topic):
-        raise broker.mqtt.refusal(principal, PRODUCE, topic, will.topic)
+        raise broker.mqtt.refusal(principal, PRODUCE, topic, will.topic, connect.client_id)
     connect.role, connect.is_administrator = principal.role, rights.is_administrator
     connect.is_confined = CONSUME in rights.filters
     connect.readable.extend(rights.filters.get(CONSUME, ()))

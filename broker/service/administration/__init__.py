@@ -35,9 +35,14 @@ Modules, in reading order:
 - `topologies`: reads exchanges, queues and bindings without loading a topic
 - `definitions`: imports and exports RabbitMQ's definitions
 - `access`: revokes tokens, and lists refused requests
+- `roles`: stored users and other roles, with their permissions
+- `access_questions`, `explanation`: why a user may or may not do something
+- `refused_clients`: the refusals that `magnetar doctor` reports
 - `connections`: lists and closes the connections of clients
 - `devices`, `local_devices`: MQTT sessions and retained messages, and the owner's part in that
 - `transactions`, `local_transactions`: list the open transactions, and abort one
+- `client_privacy`: hides users and addresses in statistics
+- `other_brokers`: asks all other brokers through the SDK
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages
 - `paging`: searches, sorts and pages the lists that span all brokers

@@ -1,19 +1,23 @@
-"""Revokes tokens, and lists the requests that access control has refused on any broker."""
+"""Revokes tokens, lists the requests that any broker has refused, and explains permissions."""
 
 from __future__ import annotations
 
-import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Final
 
 from broker.access.refusals import MAX_KEPT
+from broker.service.administration.explanation import explain
+from broker.service.administration.other_brokers import ANSWER_TIMEOUT_S, ask_others
+from broker.service.administration.refused_clients import described
+from broker.service.administration.roles import Roles
 from broker.service.broker import Broker
+from magnetar.admin.access_values import AccessExplanation, AccessQuestion
 from magnetar.admin.admin import Admin
 from magnetar.admin.values import Refusal, RevokedToken
-from magnetar.errors import InvalidArgument
+from magnetar.errors import ConnectionFailed, InvalidArgument
 from magnetar.identity import TOKEN_ID_CHARACTERS
 from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
@@ -29,13 +33,14 @@ Without this margin, a broker with a slow clock would accept the token again.
 
 
 class AccessAdministration:
-    """Serves the admin calls that revoke tokens and list refused requests."""
+    """Serves the admin calls on tokens, refused requests and roles."""
 
     def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
         self._broker = broker
         self._store = store
         self._revoked = RevokedTokenRepository(store)
         self._peer = peer
+        self.roles = Roles(broker.access, store)
 
     async def revoke_token(self, token_id: str, expires_ms: int = 0) -> None:
         await self._change(token_id, expires_ms)
@@ -47,21 +52,46 @@ class AccessAdministration:
         record, _ = await self._revoked.get()
         return tuple(RevokedToken(*one) for one in record.tokens.items())
 
-    async def refusals(self, *, only_here: bool = False) -> tuple[Refusal, ...]:
-        """Return the requests that access control recently refused on any broker, newest first.
+    async def refusals(self, tenant: str = "", *, only_here: bool = False) -> tuple[Refusal, ...]:
+        """Return the requests that were recently refused on any broker, newest first.
 
         Fails if a broker does not respond, because an incomplete list could hide refusals.
         """
-        me = self._broker.settings.broker_id
-        here = [replace(one, broker_id=me) for one in self._broker.access.refusals.latest()]
-        elsewhere = await asyncio.gather(
-            *(
-                self._peer(str(other.address)).access.refusals()
-                for other in self._broker.directory.all()
-                if other.broker_id != me and not only_here
-            )
+        found, unanswered = await self.known_refusals(tenant, ANSWER_TIMEOUT_S, only_here=only_here)
+        for name, reason in unanswered.items():
+            raise ConnectionFailed(f"cannot list the refusals of broker {name}: {reason}")
+        return found
+
+    async def known_refusals(
+        self, tenant: str, timeout_s: float, *, only_here: bool = False
+    ) -> tuple[tuple[Refusal, ...], dict[str, str]]:
+        """Like `refusals`, but return the reason for each broker whose refusals are missing."""
+        broker = self._broker
+        here = [
+            await described(broker, one)
+            for one in broker.access.refusals.requests()
+            if tenant in ("", one.refusal.tenant)
+        ]
+        elsewhere, unanswered = await ask_others(
+            broker,
+            self._peer,
+            lambda other: other.access.refusals(tenant=tenant),
+            timeout_s,
+            only_here=only_here,
         )
-        return tuple(sorted(chain(here, *elsewhere), key=lambda one: -one.last_time_ms)[:MAX_KEPT])
+        found = (one for one in chain(here, *elsewhere) if tenant in ("", one.tenant))
+        return tuple(sorted(found, key=lambda one: -one.last_time_ms)[:MAX_KEPT]), unanswered
+
+    async def explain(
+        self,
+        tenant: str,
+        user: str,
+        question: AccessQuestion,
+        groups: Sequence[str] = (),
+        host: str = "",
+    ) -> AccessExplanation:
+        """Say whether a user may do something. `tenant` must be that of the question."""
+        return await explain(self._broker, self.roles, tenant, user, question, groups, host)
 
     async def _change(self, token_id: str, expires_ms: int | None) -> None:
         token_id = token_id.strip().lower()

@@ -21,7 +21,9 @@ from broker.service.broker import Broker
 from broker.service.doctor import (
     group_rules,
     queue_rules,
+    refusal_rules,
     server_rules,
+    tenant_rules,
     topic_rules,
     transaction_rules,
 )
@@ -90,8 +92,11 @@ class Diagnosis:
             self._tenants_at_limits(topic),
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
-        found += (server_rules.of_refusal(one) for report in reports for one in report.refusals)
         found += (one for report in reports for one in report.findings)
+        refusals = [one for report in reports for one in report.refusals]
+        found += refusal_rules.of_refusals(
+            [x for x in refusals if not tenant_rules.explains(found, x)]
+        )
         if not topic:
             suspects = _whole_topics(one for report in reports for one in report.topics)
             if any(one.groups for one in suspects):
@@ -104,6 +109,7 @@ class Diagnosis:
         found = [*group_rules.without_effects(found)]
         for unroutable in sum_of_unroutable(one.unroutable for one in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
+        found = tenant_rules.without_throttled(found)
         found = _without_explained(found, [x for report in reports for x in report.findings])
         found = worst_first(await self._queues.as_queues(found, silent))
         omitted = sum(one.omitted_topics for one in reports)

@@ -8,6 +8,7 @@ from typing import Final
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.client_privacy import may_see_clients, topic_without_clients
 from broker.service.administration.half_messages import LocalHalfMessages
 from broker.service.administration.listing import page_of, topic_filter
 from broker.service.administration.local_devices import LocalDevices
@@ -64,7 +65,9 @@ class LocalTopics:
 
     async def stats(self, topic: str) -> TopicStats:
         found = await self._broker.existing_topic(topic)
-        return await topic_stats(found, self._broker.settings.broker_id, self._clock.monotonic_s())
+        stats = await topic_stats(found, self._broker.settings.broker_id, self._clock.monotonic_s())
+        is_shown = await may_see_clients(self._broker.access, TopicName.parse(topic).tenant)
+        return stats if is_shown else topic_without_clients(stats)
 
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
         last = await self._broker.lifecycle.terminate(topic)

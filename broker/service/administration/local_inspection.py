@@ -10,18 +10,20 @@ from typing import Final, Protocol, TypeVar
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
+from broker.access.rules import STATS, Resource
 from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration import local_transactions
+from broker.service.administration.client_privacy import topic_without_clients
 from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from broker.service.administration.local_devices import LocalDevices
 from broker.service.administration.local_queues import FiguresReport, LocalQueues, is_delaying
 from broker.service.administration.local_trace import LocalTrace
+from broker.service.administration.refused_clients import current_refusals
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
 from broker.service.administration.search.values import (
@@ -30,6 +32,7 @@ from broker.service.administration.search.values import (
     SearchQuery,
 )
 from broker.service.administration.stats import topic_stats, unloaded_stats
+from broker.service.administration.tenant_limits import connection_limits_reached
 from broker.service.broker import Broker
 from broker.service.doctor.findings import NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
@@ -42,7 +45,6 @@ from broker.topic.topic import Topic
 from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, TopicStats
-from magnetar.admin.values import Refusal
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.scheduled_id import ScheduledId
@@ -53,8 +55,6 @@ TOPICS_PER_TURN: Final = 250
 """The number of topics to go through before yielding to the event loop."""
 MAX_SUSPECTS: Final = 50
 """The number of topics, and of subscriptions per topic, whose statistics a diagnosis examines."""
-RECENT_MS: Final = 60_000
-"""The age up to which a refused request is a symptom."""
 _BLOCKED, _UNATTENDED, _BEHIND = 3, 2, 1
 
 
@@ -118,7 +118,7 @@ class LocalInspection:
         return await self._queues.unroutable(namespace)
 
     async def symptoms(self, topic: str) -> Symptoms:
-        broker, refusals = self._broker, await self._refusals(topic)
+        broker, refusals = self._broker, await current_refusals(self._broker, topic)
         findings = tuple(await self._findings(topic))
         if topic:
             return Symptoms(refusals=refusals, findings=findings)
@@ -159,6 +159,7 @@ class LocalInspection:
         found += await local_transactions.findings_of(
             loaded, topic, self._clock.wall_ms(), MAX_SUSPECTS
         )
+        found += await connection_limits_reached(self._broker, topic)
         return found
 
     async def _of_queues(self, topic: str) -> list[Finding]:
@@ -178,20 +179,8 @@ class LocalInspection:
         else:
             stats = await topic_stats(topic, owner, self._clock.monotonic_s())
         behind = heapq.nlargest(MAX_SUSPECTS, stats.subscriptions, lambda one: one.backlog_messages)
-        return replace(stats, ledgers=(), producers=(), subscriptions=tuple(behind))
-
-    async def _refusals(self, topic: str) -> tuple[Refusal, ...]:
-        access = self._broker.access
-        if not await access.allows(require_principal(), "access.list", Resource()):
-            return ()
-        oldest_ms = self._clock.wall_ms() - RECENT_MS
-        return tuple(
-            one
-            for one in access.refusals.latest()
-            if one.operation in (LOOKUP, PRODUCE, CONSUME)
-            and one.last_time_ms >= oldest_ms
-            and topic in ("", one.resource)
-        )[:MAX_SUSPECTS]
+        stats = replace(stats, ledgers=(), producers=(), subscriptions=tuple(behind))
+        return topic_without_clients(stats)
 
 
 async def _visible(

@@ -8,6 +8,10 @@ from typing import NamedTuple
 
 from broker.api.requests import OpenConsumer
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.client_privacy import (
+    may_see_clients,
+    subscription_without_clients,
+)
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.administration.places import place_of, position_of
 from broker.service.administration.stats import stats_of
@@ -137,13 +141,15 @@ class LocalSubscriptions:
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         selected = await self._select(topic, subscription, member)
         await selected.topic.backlogs.read_ages()
-        return stats_of(
+        stats = stats_of(
             subscription,
             selected.subscriptions,
             selected.topic,
             self._clock.monotonic_s(),
             as_group=not member,
         )
+        is_shown = await may_see_clients(self._broker.access, TopicName.parse(topic).tenant)
+        return stats if is_shown else subscription_without_clients(stats)
 
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""

@@ -162,6 +162,7 @@ def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
             session.outstanding,
             session.source.last_stored,
             session.protocol,
+            session.client,
         )
         for session in topic.publishing.producers.values()
     )
@@ -273,6 +274,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
                 one.unacknowledged_messages,
                 one.active,
                 one.protocol,
+                one.client,
             )
             for one in now.consumers
         ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource
@@ -11,6 +11,7 @@ from broker.service.doctor import tenant_rules
 from broker.topic.rates.tenant_quota import RATES
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.values import TenantLimits, TenantUsage
+from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.users import UserRepository
 from tenants.tenant_limits import NO_LIMITS, TenantLimitAdministration
@@ -65,3 +66,26 @@ class AdministeredLimits:
             if limits.max_users:
                 used["max_users"] = len(await self._users.list(tenant))
             found += tenant_rules.of_tenant(tenant, limits, used)
+            found += self._rates_reached(tenant, limits)
+
+    def _rates_reached(self, tenant: str, limits: TenantLimits) -> Iterator[Finding]:
+        parts = self._broker.tenant_usage.parts(tenant)
+        for index, name in enumerate(RATES):
+            if (limit := getattr(limits, name)) and any(index in one.throttled for one in parts):
+                usage = f"it is throttled to {limit:,} per second"
+                yield tenant_rules.reached(tenant, name, usage, 2 * limit)
+
+
+async def connection_limits_reached(broker: Broker, topic: str) -> list[Finding]:
+    """Return the caller's tenants that have all their connections at this broker."""
+    found, only = [], topic and TopicName.parse(topic).tenant
+    for tenant, limits in sorted(broker.tenant_limits.limited.items()):
+        count, limit = broker.connections.count_of(tenant), limits.max_connections
+        if (
+            0 < limit <= count
+            and only in ("", tenant)
+            and await broker.access.allows(require_principal(), "tenants.get", Resource(tenant))
+        ):
+            usage = f"it uses {count:,} of {limit:,} at broker {broker.settings.broker_id}"
+            found.append(tenant_rules.reached(tenant, "max_connections", usage, 2 * count))
+    return found

@@ -18,6 +18,8 @@ NOTE: Final = "note"
 LAGGING_S: Final = 60
 """The age from which a backlog counts as a lag."""
 DEFAULT_PREFIX: Final = "persistent://public/default/"
+TENANT_LIMIT_PATTERN: Final = re.compile(r"\(tenant (\S+), limit (\w+)\)")
+"""Matches the tenant and the limit in the reason why a client is slowed down."""
 
 
 class Code(StrEnum):
@@ -119,7 +121,7 @@ def lifting(text: str, topic: str) -> str:
     changes = [f"{name}=-1" for name in dict.fromkeys(re.findall(r"\(policy (\w+)\)", text))]
     if changes:
         return magnetar("admin policies set", *changes, topic=short_name(topic))
-    limits = dict.fromkeys(re.findall(r"\(tenant \S+, limit (\w+)\)", text))
+    limits = dict.fromkeys(name for _, name in TENANT_LIMIT_PATTERN.findall(text))
     if not limits:
         return ""
     tenant = TopicName.parse(topic).tenant

@@ -20,7 +20,6 @@ from broker.service.monitoring.departures import Departure
 from broker.service.monitoring.ledger_census import LedgerCounts
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
-from magnetar.admin.values import Refusal
 from magnetar.ids import BookieId
 from metadata.bookies import BookieRegistration
 from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
@@ -256,18 +255,6 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
             lifting(lag.waiting, topic) or magnetar("admin clusters list"),
             topic,
         )
-
-
-def of_refusal(refusal: Refusal) -> Finding:
-    problem = refusal.reason.partition("; an administrator")[0]
-    return Finding(
-        WARNING,
-        Code.ACCESS_REFUSED,
-        f"a client at {refusal.host} is refused: {problem}",
-        f"it cannot use {refusal.resource}",
-        "give the client valid credentials, or grant what the list of refusals names",
-        magnetar("admin access refused"),
-    )
 
 
 def metadata_unavailable(problem: str) -> Finding:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from operator import add, sub
 from typing import Final, NamedTuple
 
+from broker.access.connections import ConnectionRegister
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.service.monitoring.inventory import TopicInventory
 from broker.topic.meters import Meters
@@ -35,7 +36,14 @@ class BrokerSample(NamedTuple):
 
 
 class BrokerHistory:
-    def __init__(self, registry: TopicRegistry, inventory: TopicInventory, clock: Clock) -> None:
+    def __init__(
+        self,
+        registry: TopicRegistry,
+        inventory: TopicInventory,
+        connections: ConnectionRegister,
+        clock: Clock,
+    ) -> None:
+        self._connections = connections
         self._registry = registry
         self._inventory = inventory
         self._clock = clock
@@ -73,6 +81,7 @@ class BrokerHistory:
         self._samples.append(
             BrokerSample(time_ms, *rates, backlog, size_bytes, len(topics), tuple(latencies))
         )
+        await self._connections.measure_rates(elapsed_s)
 
     def _counted(self, in_use: set[Meters]) -> tuple[int, ...]:
         """Return the growth of the counters since the last sample, also of unloaded topics."""

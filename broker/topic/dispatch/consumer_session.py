@@ -21,6 +21,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
 from broker.topic.state.cursor import Cursor, full_mask
 from ledger.position import Position
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -130,6 +131,7 @@ class ConsumerSession:
         "_subscription",
         "backlog_bytes",
         "begun",
+        "client",
         "closed",
         "consumer_id",
         "cuts_erased",
@@ -175,6 +177,7 @@ class ConsumerSession:
         self.whole_entries = self.cuts_erased = False
         self.priority_level = 0
         self.protocol = ""
+        self.client: ClientInfo | None = None
         self._deliver = deliver
         self._ended = ended
         self._on_event = on_event

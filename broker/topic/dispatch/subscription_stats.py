@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from broker.api.requests import SubscriptionKind
+from magnetar.admin.connection_values import ClientInfo
 
 
 class Block(Enum):
@@ -68,6 +69,7 @@ class ConsumerSnapshot:
     delivered_messages: int
     active: bool = True
     protocol: str = ""
+    client: ClientInfo | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from broker.topic.publishing.unordered_ids import Content
 from broker.topic.state.deduplication import Source
 from broker.topic.state.producer_access import ProducerGrant
 from magnetar import request_id
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
 from magnetar.runtime.network import Buffer
@@ -84,6 +85,7 @@ class ProducerSession:
         "_outstanding",
         "_reply",
         "barred",
+        "client",
         "closed",
         "grant",
         "has_delayed",
@@ -161,6 +163,7 @@ class ProducerSession:
         reason, the session is congested while it has `held` batches.
         """
         self.host = self.protocol = ""
+        self.client: ClientInfo | None = None
         self.is_counted = True
         """Whether `max_producers_per_topic` counts it, rather than the clients that share it."""
         self.schema_version: int | None = None

@@ -20,6 +20,7 @@ from broker.topic.pulling.pull_trim import (
     isolate_last_attempt,
     trim_to_bytes,
 )
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
@@ -82,6 +83,11 @@ class PullSession:
         """Link this pull session to the consumer session that was opened for it."""
         consumer.exact = True
         self._consumer = consumer
+
+    def used_by(self, client: ClientInfo | None) -> None:
+        """Show the client of the latest pull, because the gateway's sessions serve many."""
+        if self._consumer is not None:
+            self._consumer.client = client
 
     def deliver(self, deliveries: list[Delivery]) -> None:
         """Collect messages from the dispatcher for the waiting call."""

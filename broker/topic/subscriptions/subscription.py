@@ -527,6 +527,7 @@ class Subscription:
                 self._limits.frame_bytes,
             )
             session.host, session.whole_topic = request.host, request.whole_topic
+            session.client = request.client
             session.entry_formats = request.entry_formats
             session.whole_entries = request.whole_entries
             session.cuts_erased = request.cuts_erased

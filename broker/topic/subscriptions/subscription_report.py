@@ -53,6 +53,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
                 one.delivered_messages,
                 dispatcher.is_active(one),
                 one.protocol,
+                one.client,
             )
             for one in subscription.consumers
         ),

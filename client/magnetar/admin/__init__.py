@@ -11,7 +11,8 @@ Modules:
 - `tenants`: tenants, namespaces and policies.
 - `permissions`: the permissions of roles.
 - `acls`, `acl_values`: ACLs and their filters.
-- `access`: revokes tokens, and lists the requests that brokers refused.
+- `access`, `access_values`: revokes tokens, lists refused requests, and explains permissions.
+- `role_values`: users and other roles, with their permissions.
 - `users`: the users that are stored in the cluster.
 - `connections`, `connection_values`: the connections of clients.
 - `devices`, `device_values`: MQTT sessions and retained messages.

@@ -7,6 +7,27 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
+class ClientInfo:
+    """The client behind a producer or a consumer. Escape the texts before you print them.
+
+    Attributes:
+        user: The client's role. Empty without authentication.
+        address: The client's host and port, as the broker sees them.
+        protocol: `grpc` (the SDK), `http`, `pulsar`, `kafka`, `amqp`, `mqtt` or `rocketmq`.
+        library: The name and version of the client library, if the client gave them.
+        client_id: The client id of Kafka, MQTT or RocketMQ, or AMQP's `connection_name`.
+        connection_id: The id for `Connections.close`. Empty for HTTP, which has no connection.
+    """
+
+    user: str
+    address: str
+    protocol: str = ""
+    library: str = ""
+    client_id: str = ""
+    connection_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class ConnectionInfo:
     """A client's connection to one broker.
 
@@ -32,6 +53,10 @@ class ConnectionInfo:
         messages_out: The messages that were delivered to it.
         bytes_out: Their size, which includes the headers of batches.
         namespace: The namespace of a Kafka, AMQP or MQTT connection, as tenant/namespace.
+        messages_in_per_second: The rate of `messages_in` in the broker's last interval of 5 s.
+        bytes_in_per_second: The same for `bytes_in`.
+        messages_out_per_second: The same for `messages_out`.
+        bytes_out_per_second: The same for `bytes_out`.
     """
 
     id: str
@@ -52,21 +77,35 @@ class ConnectionInfo:
     messages_out: int
     bytes_out: int
     namespace: str = ""
+    messages_in_per_second: float = 0.0
+    bytes_in_per_second: float = 0.0
+    messages_out_per_second: float = 0.0
+    bytes_out_per_second: float = 0.0
+
+    @property
+    def client(self) -> ClientInfo:
+        """The client, as the statistics of a topic show it."""
+        library = f"{self.client_name} {self.client_version}".strip()
+        return ClientInfo(self.user, self.address, self.protocol, library, self.client_id, self.id)
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionList:
-    """One page of connections, in the order of their ids.
+    """One page of connections.
 
     Attributes:
         connections: The connections.
-        next_after: The argument `after` for the next page. Empty on the last page.
+        next_after: The argument `after` for the next page. Empty on the last page, and with `sort`.
         unanswered: For each broker whose connections are missing, its id and the reason.
+        total: The number of connections that match the filters, and follow `after`.
+        matching: How many of them match the search.
     """
 
     connections: tuple[ConnectionInfo, ...]
     next_after: str
     unanswered: Mapping[str, str]
+    total: int = 0
+    matching: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -120,6 +120,7 @@ class Connections(_Blocking[AsyncConnections]):
     """The blocking version of `magnetar.admin.connections.Connections`."""
 
     list = _blocking(AsyncConnections.list)
+    get = _blocking(AsyncConnections.get)
     close = _blocking(AsyncConnections.close)
     close_user = _blocking(AsyncConnections.close_user)
 
@@ -151,6 +152,9 @@ class Access(_Blocking[AsyncAccess]):
     restore_token = _blocking(AsyncAccess.restore_token)
     revoked_tokens = _blocking(AsyncAccess.revoked_tokens)
     refusals = _blocking(AsyncAccess.refusals)
+    roles = _blocking(AsyncAccess.roles)
+    permissions_of = _blocking(AsyncAccess.permissions_of)
+    explain = _blocking(AsyncAccess.explain)
 
 
 class Users(_Blocking[AsyncUsers]):

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Self
 
+from magnetar.admin.connection_values import ClientInfo, ConnectionList
 from magnetar.admin.group_values import Rebalance
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.message_id import MessageId
@@ -137,6 +138,8 @@ class ProducerStats:
         pending_batches: The number of batches that were received but not yet acknowledged.
         last_sequence_id: The sequence id of the last stored message, or -1 if there is none.
         protocol: The producer's protocol, such as `"pulsar"`, or `""` for Magnetar's own.
+        client: Who it is. None unless the caller administers the tenant, and for a producer of
+            the broker, which may publish for many clients; see `TopicStats.publishers`.
     """
 
     name: str
@@ -145,6 +148,7 @@ class ProducerStats:
     pending_batches: int
     last_sequence_id: int
     protocol: str = ""
+    client: ClientInfo | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +164,7 @@ class ConsumerStats:
         active: Whether the consumer receives messages. False only for the standby consumers of a
             failover subscription.
         protocol: The consumer's protocol, such as `"pulsar"`, or `""` for Magnetar's own.
+        client: Who it is. None unless the caller administers the tenant.
     """
 
     name: str
@@ -169,6 +174,7 @@ class ConsumerStats:
     unacknowledged_messages: int
     active: bool = True
     protocol: str = ""
+    client: ClientInfo | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -526,6 +532,9 @@ class TopicStats:
         mqtt: The MQTT sessions. None if no MQTT client has used the topic.
         holds: Who still needs messages, largest backlog first. A partition lists up to 100 of each
             kind, but only the slowest MQTT session.
+        publishers: The first 100 connections of AMQP, MQTT and RocketMQ that have published to the
+            topic. They share producers of the broker. None if there is no such producer, or the
+            caller does not administer the tenant.
     """
 
     topic: str
@@ -561,6 +570,7 @@ class TopicStats:
     mqtt: MqttStats | None = None
     holds: tuple[HoldStats, ...] = ()
     queue: str = ""
+    publishers: ConnectionList | None = None
 
 
 @dataclass(frozen=True, slots=True)

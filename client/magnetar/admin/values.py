@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from magnetar.admin.access_values import AccessQuestion
+
 PolicyValue = int | bool | str
 
 
@@ -288,6 +290,14 @@ class Refusal:
         count: The number of times that the request was refused.
         last_time_ms: The time of the latest refusal, in milliseconds since the epoch.
         broker_id: The broker that refused the request.
+        protocol: `grpc` (the SDK), `http`, `pulsar`, `kafka`, `amqp`, `mqtt` or `rocketmq`.
+        tenant: The tenant of the user, or else the one that the request named, if any.
+        user: The role, or else the unverified name that the client gave, if any.
+        cause: `credentials`, `unknown_user`, `permission`, `namespace` (it does not exist) or
+            `limit` (of connections). Like the later fields, empty from a broker of release 0.3.
+        command: A command that leads to the missing permission, if there is one.
+        question: The request in the form that `Access.explain` takes, if it has one.
+        enforced: False if access control only logs, so that the request went ahead.
     """
 
     role: str
@@ -298,6 +308,13 @@ class Refusal:
     count: int
     last_time_ms: int
     broker_id: str = ""
+    protocol: str = ""
+    tenant: str = ""
+    user: str = ""
+    cause: str = ""
+    command: str = ""
+    question: AccessQuestion | None = None
+    enforced: bool = True
 
 
 @dataclass(frozen=True, slots=True)

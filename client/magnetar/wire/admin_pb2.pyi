@@ -1572,16 +1572,20 @@ class ListRefusalsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     FORWARDED_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
     forwarded: _builtins.bool
     """Set by brokers, to get only the receiving broker's refusals."""
+    tenant: _builtins.str
+    """Only the refusals that concern this tenant."""
     def __init__(
         self,
         *,
         forwarded: _builtins.bool = ...,
+        tenant: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "tenant", b"tenant"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1599,6 +1603,13 @@ class Refusal(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     LAST_TIME_MS_FIELD_NUMBER: _builtins.int
     BROKER_ID_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    TENANT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    QUESTION_FIELD_NUMBER: _builtins.int
+    ENFORCED_FIELD_NUMBER: _builtins.int
     role: _builtins.str
     """Empty if the client had no valid credentials."""
     host: _builtins.str
@@ -1608,6 +1619,15 @@ class Refusal(_message.Message):
     count: _builtins.int
     last_time_ms: _builtins.int
     broker_id: _builtins.str
+    protocol: _builtins.str
+    tenant: _builtins.str
+    user: _builtins.str
+    """The role, or else the unverified name that the client gave."""
+    cause: _builtins.str
+    command: _builtins.str
+    enforced: _builtins.bool
+    @_builtins.property
+    def question(self) -> Global___AccessQuestion: ...
     def __init__(
         self,
         *,
@@ -1619,14 +1639,328 @@ class Refusal(_message.Message):
         count: _builtins.int = ...,
         last_time_ms: _builtins.int = ...,
         broker_id: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        tenant: _builtins.str = ...,
+        user: _builtins.str = ...,
+        cause: _builtins.str = ...,
+        command: _builtins.str = ...,
+        question: Global___AccessQuestion | None = ...,
+        enforced: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["question", b"question"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "count", b"count", "host", b"host", "last_time_ms", b"last_time_ms", "operation", b"operation", "reason", b"reason", "resource", b"resource", "role", b"role"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cause", b"cause", "command", b"command", "count", b"count", "enforced", b"enforced", "host", b"host", "last_time_ms", b"last_time_ms", "operation", b"operation", "protocol", b"protocol", "question", b"question", "reason", b"reason", "resource", b"resource", "role", b"role", "tenant", b"tenant", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
+
+@_typing.final
+class AccessQuestion(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTION_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    action: _builtins.str
+    name: _builtins.str
+    namespace: _builtins.str
+    subscription: _builtins.str
+    group: _builtins.str
+    client_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        action: _builtins.str = ...,
+        name: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        subscription: _builtins.str = ...,
+        group: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "client_id", b"client_id", "group", b"group", "name", b"name", "namespace", b"namespace", "subscription", b"subscription"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessQuestion: _TypeAlias = AccessQuestion  # noqa: Y015
+
+@_typing.final
+class ExplainAccessRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    QUESTION_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    """The tenant of the question's namespace."""
+    user: _builtins.str
+    host: _builtins.str
+    @_builtins.property
+    def question(self) -> Global___AccessQuestion: ...
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those that the user's credentials add."""
+
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        user: _builtins.str = ...,
+        question: Global___AccessQuestion | None = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        host: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["question", b"question"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "host", b"host", "question", b"question", "tenant", b"tenant", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExplainAccessRequest: _TypeAlias = ExplainAccessRequest  # noqa: Y015
+
+@_typing.final
+class AccessCheck(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    COMMANDS_FIELD_NUMBER: _builtins.int
+    request: _builtins.str
+    allowed: _builtins.bool
+    reason: _builtins.str
+    @_builtins.property
+    def commands(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        request: _builtins.str = ...,
+        allowed: _builtins.bool = ...,
+        reason: _builtins.str = ...,
+        commands: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "commands", b"commands", "reason", b"reason", "request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessCheck: _TypeAlias = AccessCheck  # noqa: Y015
+
+@_typing.final
+class AccessExplanationReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    ROLE_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    CHECKS_FIELD_NUMBER: _builtins.int
+    role: _builtins.str
+    allowed: _builtins.bool
+    mode: _builtins.str
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def checks(self) -> _containers.RepeatedCompositeFieldContainer[Global___AccessCheck]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        role: _builtins.str = ...,
+        allowed: _builtins.bool = ...,
+        mode: _builtins.str = ...,
+        checks: _abc.Iterable[Global___AccessCheck] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "checks", b"checks", "error", b"error", "mode", b"mode", "role", b"role"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AccessExplanationReply: _TypeAlias = AccessExplanationReply  # noqa: Y015
+
+@_typing.final
+class ListRolesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    """Empty means the whole cluster."""
+    @_builtins.property
+    def page(self) -> Global___PageRequest: ...
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        page: Global___PageRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page", b"page", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRolesRequest: _TypeAlias = ListRolesRequest  # noqa: Y015
+
+@_typing.final
+class RoleSummary(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    SUPERUSER_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    role: _builtins.str
+    stored: _builtins.bool
+    superuser: _builtins.bool
+    permissions: _builtins.int
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        role: _builtins.str = ...,
+        stored: _builtins.bool = ...,
+        superuser: _builtins.bool = ...,
+        groups: _abc.Iterable[_builtins.str] | None = ...,
+        permissions: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "permissions", b"permissions", "role", b"role", "stored", b"stored", "superuser", b"superuser"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RoleSummary: _TypeAlias = RoleSummary  # noqa: Y015
+
+@_typing.final
+class RolesReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___RoleSummary]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        roles: _abc.Iterable[Global___RoleSummary] | None = ...,
+        page: Global___PageInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RolesReply: _TypeAlias = RolesReply  # noqa: Y015
+
+@_typing.final
+class RoleAccessRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    """Empty means the whole cluster."""
+    user: _builtins.str
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["tenant", b"tenant", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RoleAccessRequest: _TypeAlias = RoleAccessRequest  # noqa: Y015
+
+@_typing.final
+class HeldPermission(_message.Message):
+    """Exactly one of grant, acl and patterns is set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLACE_FIELD_NUMBER: _builtins.int
+    HOLDER_FIELD_NUMBER: _builtins.int
+    DIRECT_FIELD_NUMBER: _builtins.int
+    GRANT_FIELD_NUMBER: _builtins.int
+    ACL_FIELD_NUMBER: _builtins.int
+    PATTERNS_FIELD_NUMBER: _builtins.int
+    place: _builtins.str
+    """A tenant, or tenant/namespace."""
+    holder: _builtins.str
+    direct: _builtins.bool
+    @_builtins.property
+    def grant(self) -> Global___Permission: ...
+    @_builtins.property
+    def acl(self) -> Global___Acl: ...
+    @_builtins.property
+    def patterns(self) -> Global___PatternPermission: ...
+    def __init__(
+        self,
+        *,
+        place: _builtins.str = ...,
+        holder: _builtins.str = ...,
+        direct: _builtins.bool = ...,
+        grant: Global___Permission | None = ...,
+        acl: Global___Acl | None = ...,
+        patterns: Global___PatternPermission | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "grant", b"grant", "patterns", b"patterns"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "direct", b"direct", "grant", b"grant", "holder", b"holder", "patterns", b"patterns", "place", b"place"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HeldPermission: _TypeAlias = HeldPermission  # noqa: Y015
+
+@_typing.final
+class RoleAccessReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def summary(self) -> Global___RoleSummary: ...
+    @_builtins.property
+    def permissions(self) -> _containers.RepeatedCompositeFieldContainer[Global___HeldPermission]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        summary: Global___RoleSummary | None = ...,
+        permissions: _abc.Iterable[Global___HeldPermission] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "summary", b"summary"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "permissions", b"permissions", "summary", b"summary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RoleAccessReply: _TypeAlias = RoleAccessReply  # noqa: Y015
 
 @_typing.final
 class RefusalsReply(_message.Message):
@@ -2376,6 +2710,11 @@ class ListConnectionsRequest(_message.Message):
     LIMIT_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
+    SEARCH_FIELD_NUMBER: _builtins.int
+    SORT_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    CONNECTION_ID_FIELD_NUMBER: _builtins.int
+    PUBLISHED_TOPIC_FIELD_NUMBER: _builtins.int
     tenant: _builtins.str
     """Also hides what the connections do in other tenants."""
     user: _builtins.str
@@ -2387,6 +2726,13 @@ class ListConnectionsRequest(_message.Message):
     """The `next_after` of the previous page."""
     forwarded: _builtins.bool
     """Set by brokers, to get only the receiving broker's connections."""
+    search: _builtins.str
+    sort: _builtins.str
+    offset: _builtins.int
+    """A forwarded request also gets the connections before the offset."""
+    connection_id: _builtins.str
+    """Asks for this connection alone."""
+    published_topic: _builtins.str
     def __init__(
         self,
         *,
@@ -2397,10 +2743,15 @@ class ListConnectionsRequest(_message.Message):
         limit: _builtins.int = ...,
         after: _builtins.str = ...,
         forwarded: _builtins.bool = ...,
+        search: _builtins.str = ...,
+        sort: _builtins.str = ...,
+        offset: _builtins.int = ...,
+        connection_id: _builtins.str = ...,
+        published_topic: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "forwarded", b"forwarded", "limit", b"limit", "protocol", b"protocol", "tenant", b"tenant", "used_topic", b"used_topic", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "connection_id", b"connection_id", "forwarded", b"forwarded", "limit", b"limit", "offset", b"offset", "protocol", b"protocol", "published_topic", b"published_topic", "search", b"search", "sort", b"sort", "tenant", b"tenant", "used_topic", b"used_topic", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2428,6 +2779,10 @@ class ConnectionInfo(_message.Message):
     MESSAGES_OUT_FIELD_NUMBER: _builtins.int
     BYTES_OUT_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
+    MESSAGES_IN_PER_SECOND_FIELD_NUMBER: _builtins.int
+    BYTES_IN_PER_SECOND_FIELD_NUMBER: _builtins.int
+    MESSAGES_OUT_PER_SECOND_FIELD_NUMBER: _builtins.int
+    BYTES_OUT_PER_SECOND_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     broker_id: _builtins.str
     protocol: _builtins.str
@@ -2443,6 +2798,10 @@ class ConnectionInfo(_message.Message):
     messages_out: _builtins.int
     bytes_out: _builtins.int
     namespace: _builtins.str
+    messages_in_per_second: _builtins.float
+    bytes_in_per_second: _builtins.float
+    messages_out_per_second: _builtins.float
+    bytes_out_per_second: _builtins.float
     @_builtins.property
     def tenants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -2470,14 +2829,71 @@ class ConnectionInfo(_message.Message):
         messages_out: _builtins.int = ...,
         bytes_out: _builtins.int = ...,
         namespace: _builtins.str = ...,
+        messages_in_per_second: _builtins.float = ...,
+        bytes_in_per_second: _builtins.float = ...,
+        messages_out_per_second: _builtins.float = ...,
+        bytes_out_per_second: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_out", b"bytes_out", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_out", b"messages_out", "namespace", b"namespace", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_in_per_second", b"bytes_in_per_second", "bytes_out", b"bytes_out", "bytes_out_per_second", b"bytes_out_per_second", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_in_per_second", b"messages_in_per_second", "messages_out", b"messages_out", "messages_out_per_second", b"messages_out_per_second", "namespace", b"namespace", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ConnectionInfo: _TypeAlias = ConnectionInfo  # noqa: Y015
+
+@_typing.final
+class ConnectionList(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class UnansweredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    NEXT_AFTER_FIELD_NUMBER: _builtins.int
+    UNANSWERED_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    MATCHING_FIELD_NUMBER: _builtins.int
+    next_after: _builtins.str
+    total: _builtins.int
+    matching: _builtins.int
+    @_builtins.property
+    def connections(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConnectionInfo]: ...
+    @_builtins.property
+    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
+        next_after: _builtins.str = ...,
+        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        total: _builtins.int = ...,
+        matching: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "matching", b"matching", "next_after", b"next_after", "total", b"total", "unanswered", b"unanswered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ConnectionList: _TypeAlias = ConnectionList  # noqa: Y015
 
 @_typing.final
 class ConnectionsReply(_message.Message):
@@ -2507,8 +2923,12 @@ class ConnectionsReply(_message.Message):
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     NEXT_AFTER_FIELD_NUMBER: _builtins.int
     UNANSWERED_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    MATCHING_FIELD_NUMBER: _builtins.int
     next_after: _builtins.str
     """Empty on the last page."""
+    total: _builtins.int
+    matching: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
@@ -2524,10 +2944,12 @@ class ConnectionsReply(_message.Message):
         connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
         next_after: _builtins.str = ...,
         unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        total: _builtins.int = ...,
+        matching: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "error", b"error", "next_after", b"next_after", "unanswered", b"unanswered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "error", b"error", "matching", b"matching", "next_after", b"next_after", "total", b"total", "unanswered", b"unanswered"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3722,6 +4144,7 @@ class ProducerStats(_message.Message):
     PENDING_BATCHES_FIELD_NUMBER: _builtins.int
     LAST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
+    CLIENT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     epoch: _builtins.int
     access_mode: _builtins.str
@@ -3730,6 +4153,10 @@ class ProducerStats(_message.Message):
     last_sequence_id: _builtins.int
     protocol: _builtins.str
     """Such as "pulsar". Empty means Magnetar's own."""
+    @_builtins.property
+    def client(self) -> Global___ClientInfo:
+        """Only for administrators of the tenant."""
+
     def __init__(
         self,
         *,
@@ -3739,14 +4166,49 @@ class ProducerStats(_message.Message):
         pending_batches: _builtins.int = ...,
         last_sequence_id: _builtins.int = ...,
         protocol: _builtins.str = ...,
+        client: Global___ClientInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["client", b"client"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "epoch", b"epoch", "last_sequence_id", b"last_sequence_id", "name", b"name", "pending_batches", b"pending_batches", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "client", b"client", "epoch", b"epoch", "last_sequence_id", b"last_sequence_id", "name", b"name", "pending_batches", b"pending_batches", "protocol", b"protocol"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProducerStats: _TypeAlias = ProducerStats  # noqa: Y015
+
+@_typing.final
+class ClientInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    PROTOCOL_FIELD_NUMBER: _builtins.int
+    LIBRARY_FIELD_NUMBER: _builtins.int
+    CLIENT_ID_FIELD_NUMBER: _builtins.int
+    CONNECTION_ID_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    address: _builtins.str
+    protocol: _builtins.str
+    library: _builtins.str
+    client_id: _builtins.str
+    connection_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        address: _builtins.str = ...,
+        protocol: _builtins.str = ...,
+        library: _builtins.str = ...,
+        client_id: _builtins.str = ...,
+        connection_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "client_id", b"client_id", "connection_id", b"connection_id", "library", b"library", "protocol", b"protocol", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClientInfo: _TypeAlias = ClientInfo  # noqa: Y015
 
 @_typing.final
 class ConsumerStats(_message.Message):
@@ -3759,6 +4221,7 @@ class ConsumerStats(_message.Message):
     UNACKNOWLEDGED_MESSAGES_FIELD_NUMBER: _builtins.int
     ACTIVE_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
+    CLIENT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     consumer_id: _builtins.int
     permits: _builtins.int
@@ -3769,6 +4232,10 @@ class ConsumerStats(_message.Message):
     """False only for the standby consumers of a failover subscription."""
     protocol: _builtins.str
     """See ProducerStats.protocol."""
+    @_builtins.property
+    def client(self) -> Global___ClientInfo:
+        """Only for administrators of the tenant."""
+
     def __init__(
         self,
         *,
@@ -3779,10 +4246,11 @@ class ConsumerStats(_message.Message):
         unacknowledged_messages: _builtins.int = ...,
         active: _builtins.bool = ...,
         protocol: _builtins.str = ...,
+        client: Global___ClientInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["client", b"client"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "consumer_id", b"consumer_id", "delivered_messages", b"delivered_messages", "name", b"name", "permits", b"permits", "protocol", b"protocol", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "client", b"client", "consumer_id", b"consumer_id", "delivered_messages", b"delivered_messages", "name", b"name", "permits", b"permits", "protocol", b"protocol", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4134,6 +4602,7 @@ class TopicStats(_message.Message):
     QUEUE_FIELD_NUMBER: _builtins.int
     MQTT_FIELD_NUMBER: _builtins.int
     HOLDS_FIELD_NUMBER: _builtins.int
+    PUBLISHERS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -4204,6 +4673,10 @@ class TopicStats(_message.Message):
     def holds(self) -> _containers.RepeatedCompositeFieldContainer[Global___HoldStats]:
         """Who still needs messages, largest backlog first."""
 
+    @_builtins.property
+    def publishers(self) -> Global___ConnectionList:
+        """The connections that share a producer of the broker."""
+
     def __init__(
         self,
         *,
@@ -4240,10 +4713,11 @@ class TopicStats(_message.Message):
         queue: _builtins.str = ...,
         mqtt: Global___MqttStats | None = ...,
         holds: _abc.Iterable[Global___HoldStats] | None = ...,
+        publishers: Global___ConnectionList | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "quota", b"quota"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -159,6 +159,21 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
                 _registered_method=True)
+        self.ListRoles = channel.unary_unary(
+                '/magnetar.v1.Admin/ListRoles',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListRolesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RolesReply.FromString,
+                _registered_method=True)
+        self.GetRoleAccess = channel.unary_unary(
+                '/magnetar.v1.Admin/GetRoleAccess',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RoleAccessRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.RoleAccessReply.FromString,
+                _registered_method=True)
+        self.ExplainAccess = channel.unary_unary(
+                '/magnetar.v1.Admin/ExplainAccess',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ExplainAccessRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.AccessExplanationReply.FromString,
+                _registered_method=True)
         self.ListConnections = channel.unary_unary(
                 '/magnetar.v1.Admin/ListConnections',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListConnectionsRequest.SerializeToString,
@@ -954,6 +969,24 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListRefusals(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRoles(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRoleAccess(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExplainAccess(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1914,6 +1947,21 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListRefusals,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.RefusalsReply.SerializeToString,
+            ),
+            'ListRoles': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRoles,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListRolesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RolesReply.SerializeToString,
+            ),
+            'GetRoleAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRoleAccess,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RoleAccessRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.RoleAccessReply.SerializeToString,
+            ),
+            'ExplainAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExplainAccess,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExplainAccessRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.AccessExplanationReply.SerializeToString,
             ),
             'ListConnections': grpc.unary_unary_rpc_method_handler(
                     servicer.ListConnections,
@@ -3231,6 +3279,87 @@ class Admin:
             '/magnetar.v1.Admin/ListRefusals',
             magnetar_dot_wire_dot_admin__pb2.ListRefusalsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.RefusalsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRoles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListRoles',
+            magnetar_dot_wire_dot_admin__pb2.ListRolesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RolesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRoleAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetRoleAccess',
+            magnetar_dot_wire_dot_admin__pb2.RoleAccessRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.RoleAccessReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExplainAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExplainAccess',
+            magnetar_dot_wire_dot_admin__pb2.ExplainAccessRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.AccessExplanationReply.FromString,
             options,
             channel_credentials,
             insecure,

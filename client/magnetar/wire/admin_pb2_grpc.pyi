@@ -65,6 +65,9 @@ class AdminStub:
     RestoreToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]
     ListRevokedTokens: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]
     ListRefusals: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]
+    ListRoles: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListRolesRequest, _admin_pb2.RolesReply]
+    GetRoleAccess: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RoleAccessRequest, _admin_pb2.RoleAccessReply]
+    ExplainAccess: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExplainAccessRequest, _admin_pb2.AccessExplanationReply]
     ListConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]
     CloseConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]
     ListDevices: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListDevicesRequest, _admin_pb2.DevicesReply]
@@ -291,6 +294,9 @@ class AdminAsyncStub(AdminStub):
     RestoreToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreTokenRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListRevokedTokens: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRevokedTokensRequest, _admin_pb2.RevokedTokensReply]  # type: ignore[assignment]
     ListRefusals: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRefusalsRequest, _admin_pb2.RefusalsReply]  # type: ignore[assignment]
+    ListRoles: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListRolesRequest, _admin_pb2.RolesReply]  # type: ignore[assignment]
+    GetRoleAccess: _aio.UnaryUnaryMultiCallable[_admin_pb2.RoleAccessRequest, _admin_pb2.RoleAccessReply]  # type: ignore[assignment]
+    ExplainAccess: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExplainAccessRequest, _admin_pb2.AccessExplanationReply]  # type: ignore[assignment]
     ListConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListConnectionsRequest, _admin_pb2.ConnectionsReply]  # type: ignore[assignment]
     CloseConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.ClosedConnectionsReply]  # type: ignore[assignment]
     ListDevices: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListDevicesRequest, _admin_pb2.DevicesReply]  # type: ignore[assignment]
@@ -664,6 +670,27 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListRefusalsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.RefusalsReply, _abc.Awaitable[_admin_pb2.RefusalsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListRoles(
+        self,
+        request: _admin_pb2.ListRolesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RolesReply, _abc.Awaitable[_admin_pb2.RolesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetRoleAccess(
+        self,
+        request: _admin_pb2.RoleAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.RoleAccessReply, _abc.Awaitable[_admin_pb2.RoleAccessReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ExplainAccess(
+        self,
+        request: _admin_pb2.ExplainAccessRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.AccessExplanationReply, _abc.Awaitable[_admin_pb2.AccessExplanationReply]]: ...
 
     @_abc_1.abstractmethod
     def ListConnections(

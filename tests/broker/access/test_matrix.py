@@ -55,8 +55,8 @@ ALLOWED = {
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
-        connections.list connections.close
         transactions.abort
+        connections.list connections.close access.refusals
         topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
         devices.get devices.close
         users.list users.set""",

@@ -104,13 +104,17 @@ async def test_any_broker_lists_who_would_be_refused(
     async with made.broker("b1", access=logged) as one, made.broker("b2", access=logged) as two:
         async with client(one) as nobody:
             await nobody.admin.tenants.list()
-        await get(one, TENANTS)
+        for _ in range(2):
+            await get(one, TENANTS)
         await get(two, TENANTS, bearer("two\nlines"))
 
         found = json.loads((await get(two, "/admin/v2/access/refused", bearer("root")))[1])
-        assert {(one["brokerId"], one["role"], one["host"], one["count"]) for one in found} == {
-            ("b1", "", "127.0.0.1", 2),
-            ("b2", r"'two\nlines'", "127.0.0.1", 1),
+        assert {
+            (x["brokerId"], x["protocol"], x["role"], x["host"], x["count"]) for x in found
+        } == {
+            ("b1", "grpc", "", "127.0.0.1", 1),
+            ("b1", "http", "", "127.0.0.1", 2),
+            ("b2", "http", r"'two\nlines'", "127.0.0.1", 1),
         }
         assert "(none)" in await command(two, "refused")
     assert "two\nlines" not in caplog.text

@@ -180,8 +180,9 @@ async def test_topics_share_the_publish_rate_and_a_busy_broker_gets_nearly_all(t
     await until(lambda: [x.publish.buckets[1].per_s for x in quotas(two)] == [97.5, 2.5])
 
     await two.near.publish(KB)
-    commands = [one.command for one in await two.admin.diagnose() if one.code == "rate_limited"]
-    assert "magnetar admin tenants set-limits shop publish_rate_bytes=0" in commands
+    (found,) = (x for x in await two.admin.diagnose() if x.code in ("rate_limited", "tenant_limit"))
+    assert found.command == "magnetar admin tenants set-limits shop publish_rate_bytes=200"
+    assert (found.subject.kind, found.subject.name) == ("tenant", "shop")
     assert throttle.waiting
     await limit(two, publish_rate_bytes=0)
     await asyncio.gather(large, small)

@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
+from broker.api.connection import MAX_TOPICS
 from broker.cluster.links.link import Link
 from broker.cluster.links.link_pb2 import Request, Response
 from broker.features.queues.routing.message import Message, encode_messages
@@ -21,6 +22,7 @@ from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge
 
 MAX_BATCH_BYTES: Final = 128 << 10
 
+QUEUE_PRODUCER_PREFIX = "~queue-"
 OnStored = Callable[[int, int, MagnetarError | None], None]
 """Gets the start and the end of a slice of the given messages, and their error or None."""
 
@@ -40,10 +42,19 @@ class NoSubscriber(QueueDeleted):
 class Publisher:
     """A client's connection, which counts as a producer of each queue that it has published to."""
 
-    def __init__(self, connection_id: str) -> None:
+    def __init__(self, connection_id: str, on_new_queue: Callable[[Queue], None]) -> None:
         self.id = connection_id
+        self._on_new_queue = on_new_queue
+        self.queues: set[str] = set()
+        """The queues that `on_new_queue` was called for, unless there were too many."""
         self.is_closed = False
         self.counted_by: dict[Appender, None] = {}
+
+    def add_queue(self, queue: Queue) -> None:
+        if len(self.queues) >= MAX_TOPICS:
+            self.queues.clear()
+        self.queues.add(queue.name)
+        self._on_new_queue(queue)
 
     def close(self) -> None:
         """Stop counting as a producer."""
@@ -78,7 +89,7 @@ class Appender:
         self._link = link
         self._queue = queue
         self._clock = link.context.clock
-        self.producer_name = f"~queue-{link.context.random.getrandbits(96):x}"
+        self.producer_name = f"{QUEUE_PRODUCER_PREFIX}{link.context.random.getrandbits(96):x}"
         self._waiting: deque[_Waiting] = deque()
         self._next_sequence_id = 0
         self._topic_max_bytes = 0
@@ -97,6 +108,8 @@ class Appender:
     ) -> None:
         """Queue messages. `on_stored` is called for each slice that is stored or refused."""
         is_delayed = self._queue.holds_delayed
+        if publisher is not None and self._queue.name not in publisher.queues:
+            publisher.add_queue(self._queue)
         for index, message in enumerate(messages):
             due_ms = self._clock.wall_ms() + message.delay_ms if is_delayed else 0
             self._waiting.append(

@@ -19,6 +19,7 @@ Modules, in reading order:
 - `queue_pages`, `queue_policy_pages`, `bindings`: queues, their policies, and bindings
 - `topology_drawing`: lays out exchanges, bindings and queues
 - `transaction_pages`: the open transactions
+- `connection_pages`, `user_pages`, `tenant_choice`: connections and users, and whose are shown
 - `rendering`: the template engine, which escapes and shortens every value
 - `listing`: filters, sorts and pages a list
 - `payloads`, `charts`, `formats`: turn values into text and drawings

@@ -21,6 +21,7 @@ from broker.protocols.http.console import (
     bindings,
     cluster_pages,
     connect_pages,
+    connection_pages,
     dead_letter_pages,
     delayed_pages,
     exchange_pages,
@@ -33,6 +34,7 @@ from broker.protocols.http.console import (
     tenant_pages,
     topic_pages,
     transaction_pages,
+    user_pages,
 )
 from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
 from broker.protocols.http.console.rendering import Templates
@@ -47,6 +49,8 @@ _SUBJECTS: Final = (
     cluster_pages,
     connect_pages,
     tenant_pages,
+    connection_pages,
+    user_pages,
     policy_pages,
     topic_pages,
     subscription_pages,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import asdict
 from typing import Final, NamedTuple
 
 from broker.access.rules import Resource
@@ -75,7 +76,20 @@ async def _tenant(call: Call) -> Values:
         "usage": usage,
         "groups": await _groups(call, names, usage.topics, 2),
         "grants": _permissions(call, await api.permissions.list(tenant=tenant)),
+        "limits": await _limits(call),
     }
+
+
+async def _limits(call: Call) -> list[tuple[str, int, int | None]]:
+    """Return the name, the value and the usage of each limit that the tenant has."""
+    api, tenant = call.administration, call.resource.tenant
+    limits = {x: y for x, y in asdict(await api.tenant_limits.get(tenant)).items() if y}
+    if not limits:
+        return []
+    used = asdict(await api.tenant_limits.usage(tenant))
+    if "max_connections" in limits:
+        used["connections"] = await api.connections.most_at_one_broker(tenant)
+    return [(name, limit, used[name.removeprefix("max_")]) for name, limit in limits.items()]
 
 
 async def _namespace(call: Call) -> Values:

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from broker.access.rules import STATS
 from broker.protocols.http.console.charts import stripes_of
+from broker.protocols.http.console.connection_pages import producer_listing
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -78,6 +79,7 @@ def consumer_listing(
                 one.unacknowledged_messages + other.unacknowledged_messages,
                 one.active or other.active,
                 one.protocol,
+                one.client,
             )
         merged[subscription, one.name] = one
     rows = [(subscription, one) for (subscription, _), one in merged.items()]
@@ -106,7 +108,6 @@ async def _topic(call: Call) -> Values:
     api, query = call.administration, call.query
     stats = await api.topics.topics.stats(call.topic)
     rows = backlog_rows(stats)
-    producers = {one.name: one for one in stats.producers}
     return {
         "stats": stats,
         "backlog": _backlog_of(stats),
@@ -135,13 +136,7 @@ async def _topic(call: Call) -> Values:
         "consumers": consumer_listing(
             call, ((each.name, one) for each in stats.subscriptions for one in each.consumers)
         ),
-        "producers": Listing(
-            "producers",
-            producers.values(),
-            query,
-            {"name": lambda one: one.name},
-            page_rows=SHORT_PAGE_ROWS,
-        ),
+        "producers": await producer_listing(call, stats, SHORT_PAGE_ROWS),
         "partitions": Listing(
             "partitions",
             enumerate(stats.partitions),

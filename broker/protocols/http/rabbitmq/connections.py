@@ -13,7 +13,7 @@ from broker.service.administration.connections import ConnectionFilter
 from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
 from magnetar.admin.connection_values import ConnectionInfo
-from magnetar.admin.connections import MAX_LIMIT
+from magnetar.admin.pages import MAX_LIMIT, PageRequest
 from magnetar.errors import ConnectionFailed, ResourceNotFound
 from metadata.brokers import AMQP
 from tenants.roles import split_role
@@ -42,7 +42,7 @@ async def connections_of(call: Call, *, needs_all: bool = False) -> list[Connect
     for tenant in await _administered(call):
         wanted, after = ConnectionFilter(tenant, call.path.get("user", ""), AMQP), ""
         while True:
-            page = await call.api.connections.list(wanted, MAX_LIMIT, after)
+            page = await call.api.connections.list(wanted, PageRequest(limit=MAX_LIMIT), after)
             if needs_all and page.unanswered:
                 broker, reason = min(page.unanswered.items())
                 raise ConnectionFailed(f"broker {broker} did not list its connections: {reason}")

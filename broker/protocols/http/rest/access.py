@@ -1,4 +1,4 @@
-"""Routes for revoked tokens and refused clients. Pulsar has no equivalent."""
+"""Routes for revoked tokens, refused clients and roles. Pulsar has no equivalent."""
 
 from __future__ import annotations
 
@@ -6,16 +6,95 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
 from broker.protocols.http.rest.route import Call, Route
+from magnetar.admin.access_values import AccessQuestion
 from magnetar.errors import ResourceNotFound
 
 ACCESS: Final = "/admin/v2/access"
+TENANT_ACCESS: Final = "/admin/v2/tenants/{tenant}/access"
 
 
 class TokenExpiry(Model):
     """A token's expiry time in milliseconds since the epoch. 0 means never or unknown."""
 
     expires_ms: Count = 0
+
+
+class Question(Model):
+    """What a user wants to do. `action` is one of those of `magnetar admin access explain`."""
+
+    action: str
+    name: str
+    namespace: str = ""
+    subscription: str = ""
+    group: str = ""
+    client_id: str = ""
+
+
+class UserQuestion(Question):
+    """A question about a user. `memberOf` has the groups of its token, separated by commas."""
+
+    user: str
+    member_of: str = ""
+    host: str = ""
+
+
+class AccessCheck(Model):
+    """One check, with the rule that decides or the commands that grant what is missing."""
+
+    request: str
+    allowed: bool
+    reason: str
+    commands: list[str]
+
+
+class AccessExplanation(Model):
+    """Whether a user may do something. `mode` is the brokers' --access-control."""
+
+    role: str
+    allowed: bool
+    mode: str
+    checks: list[AccessCheck]
+
+
+class NamedUser(Model):
+    """A role, or [TENANT/]NAME of a stored user."""
+
+    user: str
+
+
+class RoleSummary(Model):
+    """A stored user, or a role that permissions name."""
+
+    role: str
+    stored: bool
+    superuser: bool
+    groups: list[str]
+    permissions: int
+
+
+class RolePage(Model):
+    """One page of roles."""
+
+    roles: list[RoleSummary]
+    page: PageInfo
+
+
+class HeldPermission(Model):
+    """A permission in a tenant or namespace. `holder` is the role, one of its groups, or *."""
+
+    place: str
+    holder: str
+    direct: bool
+    description: str
+
+
+class RoleAccess(Model):
+    """A role with all permissions that apply to it."""
+
+    summary: RoleSummary
+    permissions: list[HeldPermission]
 
 
 class RefusedClient(Model):
@@ -29,6 +108,13 @@ class RefusedClient(Model):
     count: int
     last_time_ms: int
     broker_id: str
+    protocol: str
+    tenant: str
+    user: str
+    cause: str
+    command: str
+    question: Question | None
+    enforced: bool
 
 
 async def _revoked(call: Call) -> dict[str, TokenExpiry]:
@@ -48,7 +134,63 @@ async def _restore(call: Call) -> None:
 
 
 async def _refused(call: Call) -> list[RefusedClient]:
-    return [RefusedClient(**asdict(one)) for one in await call.administration.access.refusals()]
+    found = await call.administration.access.refusals(call.path.get("tenant", ""))
+    return [RefusedClient(**asdict(one)) for one in found]
+
+
+async def _roles(call: Call) -> RolePage:
+    roles = call.administration.access.roles
+    return RolePage(**asdict(await roles.list(call.path.get("tenant", ""), call.query.request())))
+
+
+async def _permissions(call: Call) -> RoleAccess:
+    found = await call.administration.access.roles.get(call.path.get("tenant", ""), call.query.user)
+    held = [
+        HeldPermission(place=x.place, holder=x.holder, direct=x.direct, description=str(x))
+        for x in found.permissions
+    ]
+    return RoleAccess(summary=RoleSummary(**asdict(found.summary)), permissions=held)
+
+
+async def _explain(call: Call) -> AccessExplanation:
+    query = call.query
+    question = AccessQuestion(**{name: getattr(query, name) for name in Question.model_fields})
+    groups = [one for one in query.member_of.split(",") if one]
+    found = await call.administration.access.explain(
+        call.path["tenant"], query.user, question, groups, query.host
+    )
+    return AccessExplanation(**asdict(found))
+
+
+def _role_routes(path: str, where: str) -> tuple[Route, ...]:
+    return (
+        Route(
+            "GET",
+            f"{path}/refused",
+            "access.refusals",
+            f"List the clients that were refused {where}, or would be refused in enforce mode",
+            _refused,
+            response=list[RefusedClient],
+        ),
+        Route(
+            "GET",
+            f"{path}/roles",
+            "permissions.list",
+            f"List the stored users and the roles with permissions {where}",
+            _roles,
+            response=RolePage,
+            query=PageQuery,
+        ),
+        Route(
+            "GET",
+            f"{path}/permissions",
+            "permissions.list",
+            f"List the permissions that apply to a user {where}",
+            _permissions,
+            response=RoleAccess,
+            query=NamedUser,
+        ),
+    )
 
 
 ROUTES: Final = (
@@ -75,12 +217,15 @@ ROUTES: Final = (
         "Restore a revoked token",
         _restore,
     ),
+    *_role_routes(ACCESS, "in the cluster"),
+    *_role_routes(TENANT_ACCESS, "in a tenant"),
     Route(
         "GET",
-        f"{ACCESS}/refused",
-        "access.list",
-        "List the clients that were refused, or would be refused in enforce mode",
-        _refused,
-        response=list[RefusedClient],
+        f"{TENANT_ACCESS}/explanation",
+        "permissions.list",
+        "Say why a user may or may not do something in a tenant",
+        _explain,
+        response=AccessExplanation,
+        query=UserQuestion,
     ),
 )

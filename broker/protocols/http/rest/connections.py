@@ -5,19 +5,19 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Final
 
-from broker.protocols.http.rest.models import Count, Model
+from broker.protocols.http.rest.models import Model
+from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.connections import ConnectionFilter
-from magnetar.admin.connections import DEFAULT_LIMIT
 
 
-class ConnectionQuery(Model):
+class ConnectionQuery(PageQuery):
     """The filters of a list of connections. `after` is the `nextAfter` of the previous page."""
 
     user: str = ""
     protocol: str = ""
     topic: str = ""
-    limit: Count = DEFAULT_LIMIT
+    published_topic: str = ""
     after: str = ""
 
 
@@ -47,6 +47,11 @@ class ClientConnection(Model):
     bytes_in: int
     messages_out: int
     bytes_out: int
+    namespace: str
+    messages_in_per_second: float
+    bytes_in_per_second: float
+    messages_out_per_second: float
+    bytes_out_per_second: float
 
 
 class ConnectionPage(Model):
@@ -55,6 +60,8 @@ class ConnectionPage(Model):
     connections: list[ClientConnection]
     next_after: str
     unanswered: dict[str, str]
+    total: int
+    matching: int
 
 
 class ClosedCount(Model):
@@ -66,9 +73,17 @@ class ClosedCount(Model):
 
 async def _list(call: Call) -> ConnectionPage:
     query = call.query
-    wanted = ConnectionFilter(call.path.get("tenant", ""), query.user, query.protocol, query.topic)
-    found = await call.administration.connections.list(wanted, query.limit, query.after)
+    wanted = ConnectionFilter(
+        call.path.get("tenant", ""), query.user, query.protocol, query.topic, query.published_topic
+    )
+    found = await call.administration.connections.list(wanted, query.request(), query.after)
     return ConnectionPage(**asdict(found))
+
+
+async def _get(call: Call) -> ClientConnection:
+    tenant = call.path.get("tenant", "")
+    found = await call.administration.connections.get(tenant, call.path["connection"])
+    return ClientConnection(**asdict(found))
 
 
 async def _close(call: Call) -> None:
@@ -102,6 +117,14 @@ def _routes(path: str, where: str) -> tuple[Route, ...]:
             _close_user,
             response=ClosedCount,
             query=ConnectedUser,
+        ),
+        Route(
+            "GET",
+            f"{path}/{{connection}}",
+            "connections.list",
+            f"Get a connection {where}",
+            _get,
+            response=ClientConnection,
         ),
         Route(
             "DELETE",

@@ -7,6 +7,7 @@ from typing import Final
 from pydantic import Field
 
 from broker.protocols.http.rest.models import Model, PartitionedTopic, Position
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats, Traffic
 from magnetar.enums import ConsumerType
 
@@ -21,11 +22,31 @@ class Details(Model):
     exclude_consumers: bool = False
 
 
-class Publisher(Model):
+class Connected(Model):
+    """Who a producer or consumer is. Only administrators of the tenant get these fields."""
+
+    user: str | None = None
+    address: str | None = None
+    client_version: str | None = None
+    connection_id: str | None = None
+
+
+def _connected(client: ClientInfo | None) -> dict[str, str]:
+    if client is None:
+        return {}
+    return {
+        "user": client.user,
+        "address": client.address,
+        "client_version": client.library,
+        "connection_id": client.connection_id,
+    }
+
+
+class Publisher(Connected):
     producer_name: str
 
 
-class Consumer(Model):
+class Consumer(Connected):
     consumer_name: str
     available_permits: int
     msg_out_counter: int
@@ -138,6 +159,7 @@ def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
         ),
         consumers=[
             Consumer(
+                **_connected(one.client),
                 consumer_name=one.name,
                 available_permits=one.permits,
                 msg_out_counter=one.delivered_messages,
@@ -176,7 +198,7 @@ def topic_statistics(found: TopicStats, details: Details) -> Topic:
             "topic_creation_time_stamp": found.created_ms,
             "blocked": [one.text for one in found.blocked],
             "publishers": [
-                Publisher(producer_name=one.name)
+                Publisher(producer_name=one.name, **_connected(one.client))
                 for one in found.producers
                 if not details.exclude_publishers
             ],

@@ -1,9 +1,10 @@
-"""The gRPC handlers for revoked tokens and refused clients."""
+"""The gRPC handlers for revoked tokens, refused clients and roles."""
 
 from __future__ import annotations
 
 from broker.service.administration.requests import AdministrationApi
-from magnetar.admin.codec import fill
+from magnetar.admin.access_values import AccessQuestion
+from magnetar.admin.codec import fill, page_of, read
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -24,5 +25,20 @@ class AccessCalls:
             fill(reply.tokens.add(), one)
 
     async def ListRefusals(self, request: pb.ListRefusalsRequest, reply: pb.RefusalsReply) -> None:
-        for one in await self._access.refusals(only_here=request.forwarded):
+        for one in await self._access.refusals(request.tenant, only_here=request.forwarded):
             fill(reply.refusals.add(), one)
+
+    async def ListRoles(self, request: pb.ListRolesRequest, reply: pb.RolesReply) -> None:
+        fill(reply, await self._access.roles.list(request.tenant, page_of(request.page)))
+
+    async def GetRoleAccess(self, request: pb.RoleAccessRequest, reply: pb.RoleAccessReply) -> None:
+        fill(reply, await self._access.roles.get(request.tenant, request.user))
+
+    async def ExplainAccess(
+        self, request: pb.ExplainAccessRequest, reply: pb.AccessExplanationReply
+    ) -> None:
+        question = read(AccessQuestion, request.question)
+        found = await self._access.explain(
+            request.tenant, request.user, question, request.groups, request.host
+        )
+        fill(reply, found)

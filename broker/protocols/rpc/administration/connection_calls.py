@@ -5,6 +5,8 @@ from __future__ import annotations
 from broker.service.administration.connections import ConnectionFilter
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
+from magnetar.admin.connections import check_limit
+from magnetar.admin.pages import PageRequest
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
@@ -18,13 +20,17 @@ class ConnectionCalls:
     async def ListConnections(
         self, request: pb.ListConnectionsRequest, reply: pb.ConnectionsReply
     ) -> None:
+        tenant, only_here = request.tenant, request.forwarded
+        if request.connection_id:
+            found = await self._connections.get(tenant, request.connection_id, only_here=only_here)
+            fill(reply.connections.add(), found)
+            return
         wanted = ConnectionFilter(
-            request.tenant, request.user, request.protocol, request.used_topic
+            tenant, request.user, request.protocol, request.used_topic, request.published_topic
         )
-        found = await self._connections.list(
-            wanted, request.limit, request.after, only_here=request.forwarded
-        )
-        fill(reply, found)
+        check_limit(request.limit)
+        page = PageRequest(request.search, request.sort, request.offset, request.limit)
+        fill(reply, await self._connections.list(wanted, page, request.after, only_here=only_here))
 
     async def CloseConnections(
         self, request: pb.CloseConnectionsRequest, reply: pb.ClosedConnectionsReply

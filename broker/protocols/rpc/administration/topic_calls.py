@@ -31,6 +31,7 @@ class TopicCalls:
         self._clock = administration.clock
         self._subscribing = administration.subscribing
         self._patterns = administration.patterns
+        self._connections = administration.connections
 
     def _for(self, request: Forwardable) -> OwnerAdministration:
         return self._here if request.forwarded else self._topics
@@ -77,7 +78,10 @@ class TopicCalls:
         fill(reply.topic, await self._topics.topics.get(request.topic))
 
     async def TopicStats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
-        fill(reply.stats, await self._for(request).topics.stats(request.topic))
+        stats = await self._for(request).topics.stats(request.topic)
+        if not request.forwarded:
+            stats = await self._connections.with_publishers(stats)
+        fill(reply.stats, stats)
 
     async def TerminateTopic(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
         for message_id in await self._for(request).topics.terminate(request.topic):

@@ -5,6 +5,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `group`: the command group, which imports the other modules on first use.
 - `commands`: registers the subcommands.
 - `arguments`: shared options and the confirmation prompt.
+- `clients`: who the producers and consumers in statistics are.
 - `paging`: the options of long lists.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
 - `permissions`, `acls`, `access`: access control.

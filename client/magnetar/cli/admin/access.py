@@ -4,25 +4,127 @@ from __future__ import annotations
 
 import json
 from base64 import urlsafe_b64decode
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
 
+from magnetar.admin.access_values import ACTIONS, AccessQuestion
+from magnetar.admin.pages import DEFAULT_LIMIT
+from magnetar.admin.role_values import RoleSummary
 from magnetar.cli.admin.arguments import administration
+from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, table, when
+from magnetar.cli.printing import dump, line, record, table, when
 from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 
 app = typer.Typer(
-    help="Revoke tokens and list refused clients.", no_args_is_help=True, rich_markup_mode=None
+    help="Explain permissions, list refused clients and revoke tokens.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
 File = Annotated[str, typer.Argument(metavar="[FILE]", help="File with the token, or - for stdin.")]
 Id = Annotated[
     str, typer.Option("--id", help="Token id, from `magnetar token show` or the audit log.")
 ]
+Tenant = Annotated[str, typer.Option(help="Only this tenant. Required unless a superuser.")]
+User = Annotated[str, typer.Argument(metavar="USER", help="Role, or [TENANT/]NAME of a user.")]
+
+
+@app.command()
+@with_json_switch
+def roles(
+    tenant: Tenant = "",
+    search: Search = "",
+    sort: Sort = "",
+    offset: Offset = 0,
+    limit: Limit = DEFAULT_LIMIT,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the stored users, and the roles that permissions name.
+
+    Sort by role, stored or permissions.
+    """
+    with administration(url) as admin:
+        found = admin.access.roles(
+            tenant=tenant, search=search, sort=sort, offset=offset, limit=limit
+        )
+    if output.structured:
+        dump(output, found)
+        return
+    table(map(_summary, found.roles), "no roles")
+    note_on(found.page, offset, len(found.roles))
+
+
+def _summary(role: RoleSummary) -> dict[str, object]:
+    return {**asdict(role), "groups": ", ".join(role.groups)}
+
+
+@app.command("permissions-of")
+@with_json_switch
+def permissions_of(
+    user: User,
+    tenant: Tenant = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List all permissions that apply to a user, also through its groups."""
+    with administration(url) as admin:
+        found = admin.access.permissions_of(user, tenant=tenant)
+    if output.structured:
+        dump(output, found)
+        return
+    record(_summary(found.summary))
+    rows = ({"in": x.place, "held by": x.holder, "permission": str(x)} for x in found.permissions)
+    table(rows, "no permissions")
+
+
+@app.command()
+@with_json_switch
+def explain(
+    user: User,
+    action: Annotated[str, typer.Argument(metavar="ACTION", help=f"{', '.join(ACTIONS)}.")],
+    name: Annotated[
+        str,
+        typer.Argument(metavar="NAME", help="Topic, group, MQTT topic, queue, exchange or tenant."),
+    ],
+    namespace: Annotated[str, typer.Option(help="TENANT/NAMESPACE of that name.")] = "",
+    subscription: Annotated[str, typer.Option(help="Subscription with which to consume.")] = "",
+    group: Annotated[str, typer.Option(help="Kafka group with which to consume.")] = "",
+    client_id: Annotated[str, typer.Option(help="Client id of an MQTT client.")] = "",
+    member_of: Annotated[
+        list[str] | None,
+        typer.Option(metavar="GROUP", help="Group from a token or a directory. Repeatable."),
+    ] = None,
+    host: Annotated[str, typer.Option(help="IP address of the client, for ACLs.")] = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Say why a user may or may not do something.
+
+    The exit status is 1 if it may not.
+
+    \b
+    magnetar admin access explain billing consume shop/sales/orders --group invoices
+    """
+    question = AccessQuestion(action, name, namespace, subscription, group, client_id)
+    with administration(url) as admin:
+        found = admin.access.explain(user, question, groups=member_of or (), host=host)
+    if output.structured:
+        dump(output, found)
+    else:
+        for one in found.checks:
+            line(f"{found.role} {'may' if one.allowed else 'may not'} {one.request}: {one.reason}")
+            for number, command in enumerate(one.commands):
+                line(f"  {'or: ' if number else 'run:'} {command}")
+        if found.mode == "log" and not found.allowed:
+            typer.echo("access control only logs, so the request is not refused yet", err=True)
+    if not found.allowed:
+        raise typer.Exit(1)
 
 
 @app.command()
@@ -58,13 +160,15 @@ def revoked(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
 
 @app.command()
 @with_json_switch
-def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
+def refused(
+    tenant: Tenant = "", output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """List refused clients.
 
     With --access-control log, this lists the clients that would have been refused.
     """
     with administration(url) as admin:
-        found = admin.access.refusals()
+        found = admin.access.refusals(tenant=tenant)
     if output.structured:
         dump(output, found)
     else:
@@ -74,7 +178,8 @@ def refused(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) 
                     "last": when(one.last_time_ms),
                     "count": one.count,
                     "host": one.host,
-                    "role": one.role or "(none)",
+                    "protocol": one.protocol,
+                    "role": one.role or (f"{one.user} (unverified)" if one.user else "(none)"),
                     "operation": one.operation,
                     "resource": one.resource,
                     "reason": one.reason,

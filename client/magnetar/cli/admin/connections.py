@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
 
+from magnetar.admin.pages import PageInfo
 from magnetar.cli.admin.arguments import administration
+from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, line, size, table, when
+from magnetar.cli.printing import counted, dump, line, record, size, table, when
 from magnetar.errors import ConnectionFailed, InvalidArgument
 from magnetar.escapes import escaped
 
@@ -32,16 +35,28 @@ def list_connections(
     topic: Annotated[str, typer.Option(help="Only connections that have used this topic.")] = "",
     limit: Annotated[int, typer.Option(help="Maximum number of connections, up to 1,000.")] = 100,
     after: Annotated[str, typer.Option(help="Continue after this connection id.")] = "",
+    search: Search = "",
+    sort: Sort = "",
+    offset: Offset = 0,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List the connections at all brokers.
 
+    Sort by id, protocol, user, address, client, since, or a rate: in, out, bytes_in or bytes_out.
     --json adds their topics, tenants and TLS.
     """
     with administration(url) as admin:
         found = admin.connections.list(
-            tenant=tenant, user=user, protocol=protocol, topic=topic, limit=limit, after=after
+            tenant=tenant,
+            user=user,
+            protocol=protocol,
+            topic=topic,
+            limit=limit,
+            after=after,
+            search=search,
+            sort=sort,
+            offset=offset,
         )
     if output.structured:
         dump(output, found)
@@ -57,14 +72,37 @@ def list_connections(
             "since": when(one.connected_since_ms),
             "in": f"{one.messages_in:,} ({size(one.bytes_in)})",
             "out": f"{one.messages_out:,} ({size(one.bytes_out)})",
+            "in/s": f"{one.messages_in_per_second:,.1f}",
+            "out/s": f"{one.messages_out_per_second:,.1f}",
         }
         for one in found.connections
     ]
     table(rows, "no connections")
     if found.next_after:
         typer.echo(escaped(f"there are more; continue with --after {found.next_after}"), err=True)
+    else:
+        note_on(PageInfo(found.total, found.matching), offset, len(rows))
     if found.unanswered:
         typer.echo(escaped(f"the list is incomplete: {_reasons(found.unanswered)}"), err=True)
+
+
+@app.command()
+@with_json_switch
+def get(
+    connection_id: Annotated[str, typer.Argument(metavar="ID", help="Id from `list`.")],
+    tenant: Tenant = "",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show one connection, with its topics and rates."""
+    with administration(url) as admin:
+        found = admin.connections.get(connection_id, tenant=tenant)
+    if output.structured:
+        dump(output, found)
+        return
+    values = {x: ", ".join(y) if isinstance(y, tuple) else y for x, y in asdict(found).items()}
+    del values["connected_since_ms"]
+    record({**values, "since": when(found.connected_since_ms)})
 
 
 @app.command()

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from magnetar.cli.admin.clients import client_columns, print_publishers
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
@@ -62,11 +63,15 @@ def report(stats: TopicStats) -> None:
                     "last sequence id": one.last_sequence_id,
                     "epoch": one.epoch,
                     "protocol": one.protocol or "magnetar",
+                    **client_columns(one.client),
                 }
                 for one in stats.producers
             ),
             "",
         )
+    if stats.publishers and (stats.publishers.connections or stats.publishers.unanswered):
+        _title("connections that share these producers")
+        print_publishers(stats.publishers)
     if rows:
         _title("subscriptions")
         table(map(_backlog_row, rows), "")
@@ -177,6 +182,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
                     "unacknowledged": one.unacknowledged_messages,
                     "active": one.active,
                     "protocol": one.protocol or "magnetar",
+                    **client_columns(one.client),
                 }
                 for one in stats.consumers
             ),

@@ -17,7 +17,8 @@ class User:
     async def sees(self, text: str, within: str = "//main") -> None:
         found = await self.browser.find(f'{within}[contains(normalize-space(), "{text}")]')
         assert found, await self.browser.text()
-        assert await self.browser.accessibility_problems() == []
+        problems = await self.browser.accessibility_problems()
+        assert not problems, problems
         assert await self.browser.script_errors() == []
 
     async def follow(self, text: str, within: str = "") -> None:

@@ -1,0 +1,144 @@
+"""The connections of clients, in all protocols."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from operator import attrgetter
+from typing import Final
+
+from broker.access.connections import PROTOCOLS
+from broker.access.rules import Resource
+from broker.features.queues.exchanges.appender import QUEUE_PRODUCER_PREFIX
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import (
+    TENANT,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.protocols.http.console.tenant_choice import choose_tenant
+from broker.service.administration.connections import COLUMNS, ConnectionFilter
+from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
+from broker.service.administration.refused_clients import LIST_REFUSALS, is_visit
+from magnetar.admin.connection_values import ConnectionInfo
+from magnetar.admin.pages import PageInfo, PageRequest
+from magnetar.admin.topic_values import ProducerStats, TopicStats
+from magnetar.admin.values import Refusal
+from magnetar.errors import ResourceNotFound
+from metadata.brokers import AMQP
+
+LIST: Final = "connections.list"
+REFUSALS_PER_PAGE: Final = 10
+
+
+async def connection_listing(call: Call, wanted: ConnectionFilter) -> Listing[ConnectionInfo]:
+    """List connections. The caller must have authorized the filter's tenant."""
+
+    async def fetch(page: PageRequest) -> tuple[Sequence[ConnectionInfo], PageInfo]:
+        found = await call.administration.connections.list(wanted, page, timeout_s=BRIEF_TIMEOUT_S)
+        return found.connections, PageInfo(found.total, found.matching, found.unanswered)
+
+    return await Listing.fetched("connections", fetch, call.query, COLUMNS, "-since")
+
+
+async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Listing[ProducerStats]:
+    """List a topic's producers, with a row for each connection that shares one of the broker."""
+    shared = (await call.administration.connections.with_publishers(stats)).publishers
+    rows = {(one.name, one.client): one for one in stats.producers}
+    listed = {one.protocol for one in shared.connections} if shared else set()
+    rows = {key: one for key, one in rows.items() if one.client or _protocol(one) not in listed}
+    for one in shared.connections if shared else ():
+        row = ProducerStats(one.client_id or one.id, 0, "shared", 0, -1, one.protocol, one.client)
+        rows[row.name, row.client] = row
+    columns = {"name": attrgetter("name")}
+    listing = Listing("producers", rows.values(), call.query, columns, page_rows=page_rows)
+    listing.unanswered = shared.unanswered if shared else {}
+    return listing
+
+
+def _protocol(producer: ProducerStats) -> str:
+    return AMQP if producer.name.startswith(QUEUE_PRODUCER_PREFIX) else producer.protocol
+
+
+async def refusal_listing(
+    call: Call, tenant: str, is_wanted: Callable[[Refusal], bool]
+) -> Listing[Refusal]:
+    """List the latest refusals that concern a tenant, or all."""
+    await call.broker.permit(call.principal, LIST_REFUSALS, Resource(tenant))
+    found, unanswered = await call.administration.access.known_refusals(tenant, BRIEF_TIMEOUT_S)
+    columns = {
+        "user": attrgetter("user"),
+        "last": attrgetter("last_time_ms"),
+        "count": attrgetter("count"),
+    }
+    listing = Listing(
+        "refusals", filter(is_wanted, found), call.query, columns, "-last", REFUSALS_PER_PAGE
+    )
+    listing.unanswered = unanswered
+    return listing
+
+
+async def _connections(call: Call) -> Values:
+    scope = await choose_tenant(
+        call, LIST, call.text("topic").rpartition("://")[2].partition("/")[0]
+    )
+    wanted = ConnectionFilter(scope.tenant, *map(call.text, ("user", "protocol", "topic")))
+
+    def is_wanted(one: Refusal) -> bool:
+        return wanted.protocol in ("", one.protocol) and not is_visit(one)
+
+    is_narrow = wanted.user or wanted.topic
+    return {
+        "scope": scope,
+        "protocols": PROTOCOLS,
+        "connections": await connection_listing(call, wanted),
+        "refusals": None if is_narrow else await refusal_listing(call, scope.tenant, is_wanted),
+    }
+
+
+async def _connection(call: Call) -> Values:
+    scope = await choose_tenant(call, LIST)
+    is_open = scope.tenant and not call.resource.tenant
+    for tenant in scope.choices if is_open else [scope.tenant]:
+        with suppress(ResourceNotFound):
+            found = await call.administration.connections.get(tenant, call.text("name"))
+            return {"tenant": tenant, "one": found}
+    return {"tenant": scope.tenant, "one": None}
+
+
+async def _ask_to_close(call: Call) -> Question:
+    one = await call.administration.connections.get(call.resource.tenant, call.text("name"))
+    return Question(
+        f"Close the connection from {one.address}?",
+        "Its unacknowledged messages are delivered again, its exclusive queues are deleted with"
+        " their messages, and an MQTT client's will is published. Most clients connect again by"
+        " themselves.",
+        "Close connection",
+    )
+
+
+async def _close(call: Call) -> Done:
+    tenant, name = call.resource.tenant, call.text("name")
+    await call.administration.connections.close(tenant, name)
+    return Done(url("connections", tenant=tenant), f"Closed the connection {name}.")
+
+
+PAGES: Final = (
+    Page("connections", "cluster.get", _connections, TENANT, is_scope_optional=True),
+    Page("connection", "cluster.get", _connection, TENANT, is_scope_optional=True),
+)
+ACTIONS: Final = (
+    Action(
+        "close-connection",
+        "connections.close",
+        _close,
+        TENANT,
+        _ask_to_close,
+        is_scope_optional=True,
+    ),
+)

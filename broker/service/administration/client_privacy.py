@@ -1,0 +1,30 @@
+"""Hides the users and addresses in statistics from callers that may not list connections."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from broker.access.context import require_principal
+from broker.access.control import AccessControl
+from broker.access.rules import Resource
+from magnetar.admin.topic_values import SubscriptionStats, TopicStats
+
+
+async def may_see_clients(access: AccessControl, tenant: str) -> bool:
+    return await access.allows(require_principal(), "connections.list", Resource(tenant))
+
+
+def topic_without_clients(stats: TopicStats) -> TopicStats:
+    return replace(
+        stats,
+        producers=tuple(replace(one, client=None) for one in stats.producers),
+        subscriptions=tuple(map(subscription_without_clients, stats.subscriptions)),
+    )
+
+
+def subscription_without_clients(stats: SubscriptionStats) -> SubscriptionStats:
+    return replace(
+        stats,
+        consumers=tuple(replace(one, client=None) for one in stats.consumers),
+        members=tuple(map(subscription_without_clients, stats.members)),
+    )

@@ -1,0 +1,171 @@
+"""Lists stored users and the roles that permissions name, and collects the permissions of one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import chain
+from operator import attrgetter
+from typing import Final, TypeVar
+
+from broker.access.control import AccessControl
+from broker.access.stored_identity import roles_of
+from broker.api.requests import Principal
+from broker.service.administration.paging import Columns
+from magnetar.admin.pages import PageRequest
+from magnetar.admin.role_values import HeldPermission, RoleAccess, RoleList, RoleSummary
+from magnetar.admin.values import Permission
+from magnetar.errors import InvalidArgument, InvalidFrame, NotFound
+from magnetar.topic import check_name
+from metadata.store import MetadataStore
+from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRepository
+from metadata.users import UserRecord, UserRepository
+from tenants.acl_index import ANY, USER
+from tenants.administration import tenant_not_found
+from tenants.permissions import ADMIN
+from tenants.roles import check_roles, split_role, tenant_role
+from tenants.users import user_name
+
+READS_AT_ONCE: Final = 32
+COLUMNS: Final = Columns[RoleSummary](
+    attrgetter("role"), {name: attrgetter(name) for name in ("role", "stored", "permissions")}
+)
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class Roles:
+    """Reads the metadata only. A `tenant` is what was authorized, and "" is the whole cluster."""
+
+    def __init__(self, access: AccessControl, store: MetadataStore) -> None:
+        self._access = access
+        self._tenants = TenantRepository(store)
+        self._namespaces = NamespaceRepository(store)
+        self._users = UserRepository(store)
+
+    async def list(self, tenant: str, page: PageRequest) -> RoleList:
+        COLUMNS.check(page)
+        held = await self.permissions(tenant)
+        homes = [tenant] if tenant else ["", *sorted(await self._users.tenants())]
+        stored = {
+            tenant_role(home, name) if home else name
+            for home, names in zip(homes, await _each(self._users.list, homes), strict=True)
+            for name in names
+        }
+        counts = Counter(dict.fromkeys(stored if tenant else stored | self._access.superusers, 0))
+        for one in held:  # a plain name means both the tenant's user and the cluster's role
+            own = tenant_role(one.place.partition("/")[0], one.holder)
+            counts.update({own, one.holder} & stored or {one.holder} - {ANY})
+        rows = [RoleSummary(role, role in stored, permissions=n) for role, n in counts.items()]
+        found, info = COLUMNS.page_of(rows, page)
+
+        async def completed(row: RoleSummary) -> RoleSummary:
+            record = await self._stored(*split_role(row.role)) if row.stored else None
+            return self._summary(tenant, _principal(row.role, record), record, row.permissions)
+
+        return RoleList(tuple(await _each(completed, found)), info)
+
+    async def get(self, tenant: str, user: str) -> RoleAccess:
+        """Return a role's permissions. A tenant is not told the groups of the cluster's users."""
+        principal, record = await self.principal_of(tenant, user)
+        held = holders_of(principal, await self.permissions(tenant or principal.tenant))
+        shown = record if record is not None and tenant in ("", record.tenant) else None
+        summary = self._summary(tenant, principal, shown, sum(one.direct for one in held))
+        return RoleAccess(summary, held)
+
+    def _summary(
+        self, tenant: str, principal: Principal, record: UserRecord | None, permissions: int
+    ) -> RoleSummary:
+        is_superuser = not tenant and bool(principal.names_in("") & self._access.superusers)
+        groups = () if record is None else record.groups
+        return RoleSummary(principal.role, record is not None, is_superuser, groups, permissions)
+
+    async def principal_of(self, tenant: str, user: str) -> tuple[Principal, UserRecord | None]:
+        """Return who a role or a login name is, and its record if it is a stored user.
+
+        As at a login, a plain name is the cluster's user, or else the tenant's.
+        """
+        if not user:
+            raise InvalidArgument("the user is empty; give a role or the name of a user")
+        check_roles([user])
+        home, name = split_role(user)
+        if not home and "/" in user:
+            home, _, name = user.partition("/")
+        record = None
+        if not home:
+            record = await self._stored("", name) or await self._stored(tenant, name)
+        elif tenant in ("", home):
+            record = await self._stored(home, name)
+        return _principal(user, record), record
+
+    async def _stored(self, tenant: str, name: str) -> UserRecord | None:
+        with suppress(InvalidArgument, InvalidFrame, NotFound):
+            if tenant:
+                check_name(tenant, "tenant")
+            return (await self._users.get(tenant, user_name(name)))[0]
+        return None
+
+    async def permissions(self, tenant: str, namespace: str = "") -> Sequence[HeldPermission]:
+        """Return the permissions in a tenant or in all. `namespace` leaves out the others'."""
+        if not tenant:
+            return [*chain(*await _each(self._of_tenant, await self._tenants.list()))]
+        check_name(tenant, "tenant")
+        try:
+            await self._tenants.get(tenant)
+        except NotFound:
+            raise tenant_not_found(tenant) from None
+        return await self._of_tenant(tenant, namespace.split("/")[1:2])
+
+    async def _of_tenant(self, tenant: str, only: Sequence[str] = ()) -> Sequence[HeldPermission]:
+        async def of_namespace(name: str) -> Sequence[HeldPermission]:
+            try:
+                return [*_held_in((await self._namespaces.get(tenant, name))[0])]
+            except NotFound:
+                return ()
+
+        try:
+            record, _ = await self._tenants.get(tenant)
+            names = only or await self._namespaces.list(tenant)
+        except NotFound:  # deleted meanwhile
+            return ()
+        own = (HeldPermission(tenant, x, grant=Permission(x, (ADMIN,))) for x in record.admin_roles)
+        return [*chain(own, *await _each(of_namespace, names))]
+
+
+def holders_of(
+    principal: Principal, permissions: Iterable[HeldPermission]
+) -> tuple[HeldPermission, ...]:
+    """Return the permissions that apply to a caller."""
+    found = []
+    for one in permissions:
+        names = principal.names_in(one.place.partition("/")[0])
+        if one.holder in names or (names and one.acl is not None and one.holder == ANY):
+            found.append(replace(one, direct=one.holder in (principal.role, principal.name)))
+    return tuple(found)
+
+
+def _principal(role: str, record: UserRecord | None) -> Principal:
+    role, *groups = (role,) if record is None else roles_of(record)
+    return Principal("", role, groups=tuple(groups))
+
+
+def _held_in(record: NamespaceRecord) -> Iterator[HeldPermission]:
+    place = f"{record.tenant}/{record.name}"
+    for one in record.grants:
+        grant = Permission(one.role, one.actions, one.topic, one.subscription_prefix)
+        yield HeldPermission(place, one.role, grant=grant)
+    for acl in record.acls:
+        yield HeldPermission(place, acl.principal.removeprefix(USER), acl=acl)
+    for patterns in record.pattern_permissions:
+        yield HeldPermission(place, patterns.role, patterns=patterns)
+
+
+async def _each(read: Callable[[Item], Awaitable[Result]], items: Sequence[Item]) -> list[Result]:
+    found: list[Result] = []
+    for start in range(0, len(items), READS_AT_ONCE):
+        found += await asyncio.gather(*map(read, items[start : start + READS_AT_ONCE]))
+    return found
