@@ -27,7 +27,7 @@ from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.subscribing import Subscribing
 from magnetar.abridge import MAX_VALUE_CHARACTERS, abridged, quoted
-from magnetar.admin.device_values import Disconnect, Takeover
+from magnetar.admin.device_values import Takeover
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
 from metadata.levels import MQTT_FLEETS
@@ -38,6 +38,15 @@ _ADMINISTERED: Final = {
     Event.CLOSE: "an administrator has closed the connection",
     Event.END_SESSION: "an administrator has ended the session",
 }
+_FAULTS: Final = (
+    Reason.KEEP_ALIVE_TIMEOUT,
+    Reason.MALFORMED_PACKET,
+    Reason.PROTOCOL_ERROR,
+    Reason.PACKET_TOO_LARGE,
+    Reason.INVALID_TOPIC_NAME,
+    Reason.INVALID_TOPIC_ALIAS,
+)
+"""The reasons for which a broker closes the connection of a faulty client."""
 _NEEDS_NO_SESSION: Final = (Event.CONNECT, Event.RESUME, *_ADMINISTERED)
 
 _log = logging.getLogger(__name__)
@@ -127,7 +136,8 @@ class Clients:
         elif kind == Event.DISCONNECT:
             self._disconnect(session, event)
             if event.problem or not event.may_return:
-                self._note_disconnect(connection, event.problem or _reason_in(event))
+                is_failure = bool(event.problem) and event.reason in _FAULTS
+                self._note_disconnect(connection, event.problem or _reason_in(event), is_failure)
             self._confirm(connection, event)
             self._admit_successors(session)
         else:
@@ -248,10 +258,12 @@ class Clients:
         else:
             storing_will.waiting.append((caller, Event(kind=Event.DISCONNECT, request=1)))
 
-    def _note_disconnect(self, connection: RemoteConnection, reason: str) -> None:
-        self._store.history_of(connection.client_id).disconnect = Disconnect(
-            self._clock.wall_ms(), connection.address, abridged(reason, MAX_VALUE_CHARACTERS)
-        )
+    def _note_disconnect(
+        self, old: RemoteConnection, reason: str, is_failure: bool = False
+    ) -> None:
+        history = self._store.history_of(old.client_id)
+        reason = abridged(reason, MAX_VALUE_CHARACTERS)
+        history.add_disconnect(self._clock.wall_ms(), old.address, reason, is_failure)
 
     def _await_end(
         self, old: RemoteConnection, session: MqttSession, new: RemoteConnection, event: Event
@@ -342,7 +354,7 @@ class Clients:
     def _not_returned(self, session: MqttSession, since_ms: int) -> None:
         history = session.open_history()
         if history.disconnect is None or history.disconnect.time_ms < since_ms:
-            history.disconnect = Disconnect(since_ms, "", "its broker has stopped")
+            history.add_disconnect(since_ms, "", "its broker has stopped", False)
         self._set_offline(session, session.opened, since_ms)
         self._on_timer(session)
 

@@ -353,7 +353,8 @@ class MqttConnection(asyncio.Protocol):
         if left_s > 0:
             self._timer = self._loop.call_later(left_s, self._check_keep_alive)
         else:
-            self.end(Refusal(Reason.KEEP_ALIVE_TIMEOUT, f"no packet for {self._silence_s:g} s"))
+            problem = f"no packet for {self._silence_s:g} s, which is 1.5 times its keep alive"
+            self.end(Refusal(Reason.KEEP_ALIVE_TIMEOUT, problem))
 
     # --- to the client
 

@@ -11,7 +11,6 @@ from broker.service.administration.interface import DeviceOperations
 from broker.service.administration.local_devices import (
     DEVICES,
     check_listing,
-    checked_topic,
     largest_topics,
     listed_filter,
 )
@@ -73,11 +72,11 @@ class DeviceAdministration:
         )
 
     async def get_retained(self, mqtt_topic: str, *, topic: str) -> RetainedMessage:
-        await self._permit(CONSUME, topic, checked_topic(mqtt_topic))
+        await self._permit(CONSUME, topic, mqtt_topic)
         return await self._at_owner(topic, lambda x, name: x.get_retained(mqtt_topic, topic=name))
 
     async def delete_retained(self, mqtt_topic: str, *, topic: str) -> None:
-        await self._permit(PRODUCE, topic, checked_topic(mqtt_topic))
+        await self._permit(PRODUCE, topic, mqtt_topic)
         await self._at_owner(topic, lambda x, name: x.delete_retained(mqtt_topic, topic=name))
 
     async def _permit(self, operation: str, topic: str, mqtt_filter: str) -> None:
@@ -90,7 +89,6 @@ class DeviceAdministration:
     ) -> Result:
         name = (await self._routing.names(topic))[0]
         if name.partition >= 0 or not name.persistent:
-            raise InvalidArgument(
-                f"{name.base.full} has no MQTT clients, because it is partitioned or only in memory"
-            )
+            kind = "partitioned" if name.persistent else "non-persistent"
+            raise InvalidArgument(f"{name.base.full} is {kind}, so MQTT clients cannot use it")
         return await self._routing.at_owner(name, lambda owner, full: call(owner.devices, full))

@@ -108,7 +108,9 @@ class LocalDevices:
         found, now_ms = list[Finding](), self._broker.clock.wall_ms()
         for view in await self._loaded(Resource.named(topic=topic)):
             for client_id, ended in view.store.ended.items():
-                found += of_history(view.topic, client_id, ended.takeovers, ended.dropped, now_ms)
+                if is_troubled(ended, now_ms):
+                    past = ended.disconnect, ended.takeovers, ended.dropped
+                    found += of_history(view.topic, client_id, *past, now_ms)
             for number, (session, backlog) in enumerate([*view.backlogs()], 1):
                 if len(found) >= limit:
                     break
@@ -180,7 +182,7 @@ class LocalDevices:
     async def _retained(
         self, operation: str, topic: str, mqtt_topic: str
     ) -> tuple[MqttCoordinator, RetainedMessage]:
-        name, wanted = TopicName.parse(topic), checked_topic(mqtt_topic)
+        name, wanted = TopicName.parse(topic), _checked_topic(mqtt_topic)
         await self._broker.mqtt.permit(require_principal(), operation, name, wanted)
         coordinator = await self._coordinator(topic)
         if coordinator and (message := await coordinator.browse_retained().get(mqtt_topic)):
@@ -236,7 +238,7 @@ def listed_filter(prefix: str, mqtt_filter: str, limit: int) -> str:
     return mqtt_filter or f"{prefix}#"
 
 
-def checked_topic(mqtt_topic: str) -> str:
+def _checked_topic(mqtt_topic: str) -> str:
     """Return an MQTT topic. Raises InvalidArgument if it is not valid."""
     if not is_topic(mqtt_topic):
         raise InvalidArgument(

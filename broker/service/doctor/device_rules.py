@@ -1,11 +1,11 @@
-"""Finds MQTT clients that share an id, do not acknowledge, fall behind or lose messages."""
+"""Finds MQTT clients that keep being disconnected, fall behind or lose messages."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
-from broker.features.mqtt.state.history import Drop, History
+from broker.features.mqtt.state.history import RECENT_MS, Drop, History
 from broker.service.doctor import hold_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
@@ -17,19 +17,19 @@ from broker.service.doctor.findings import (
     short_name,
 )
 from magnetar.abridge import quoted
-from magnetar.admin.device_values import Device, DroppedMessages, Takeover
+from magnetar.admin.device_values import Device, Disconnect, DroppedMessages, Takeover
 from magnetar.admin.inspection_values import Finding, Subject
 
 REPEATED_TAKEOVERS: Final = 4
 """So many within `LAGGING_S` are more than a device that reconnects over a bad network causes."""
-DROPPED_RECENTLY_MS: Final = 600_000
+REPEATED_FAILURES: Final = 3
 LOSSES: Final[dict[str, tuple[str, str]]] = {
     Drop.TOO_LARGE: (
-        "they were larger than its Maximum Packet Size",
+        "too large for its Maximum Packet Size",
         "raise that limit in the client's CONNECT, or publish smaller messages",
     ),
     Drop.DELETED: (
-        "they were deleted from the topic before it had read them",
+        "deleted from the topic before delivery",
         "check the topic's message TTL and backlog quota, and whether it was truncated",
     ),
     Drop.SESSION_EXPIRED: (
@@ -48,20 +48,23 @@ def is_suspect(backlog_messages: int, awaiting_since_ms: int, now_ms: int) -> bo
 
 def is_troubled(history: History, now_ms: int) -> bool:
     """Return whether `of_history` may have a finding. This is cheap enough for every session."""
-    return len(history.takeovers) >= REPEATED_TAKEOVERS or any(
-        history.last_drop_ms(cause) > now_ms - DROPPED_RECENTLY_MS for cause in LOSSES
+    return (
+        len(history.takeovers) >= REPEATED_TAKEOVERS
+        or (history.disconnect is not None and history.disconnect.failures >= REPEATED_FAILURES)
+        or history.has_dropped(LOSSES, now_ms - RECENT_MS)
     )
 
 
 def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
-    """Yield the findings of a session. Takeovers replace those about its backlog."""
+    """Yield the findings of a session. Repeated disconnects replace one about its backlog."""
     summary = device.summary
     client_id, topic = summary.client_id, summary.topic
-    found = [*of_history(topic, client_id, device.takeovers, device.dropped, now_ms)]
+    past = device.last_disconnect, device.takeovers, device.dropped
+    found = [*of_history(topic, client_id, *past, now_ms)]
     yield from found
     connection = device.connection
     since_ms = 0 if connection is None else connection.awaiting_acknowledgement_since_ms
-    if any(one.code == Code.CLIENT_ID_SHARED for one in found):
+    if any(one.code != Code.MESSAGES_DROPPED for one in found):
         return
     if not is_suspect(summary.backlog_messages, since_ms, now_ms):
         return
@@ -97,6 +100,7 @@ def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
 def of_history(
     topic: str,
     client_id: str,
+    disconnect: Disconnect | None,
     takeovers: tuple[Takeover, ...],
     dropped: tuple[DroppedMessages, ...],
     now_ms: int,
@@ -117,14 +121,26 @@ def of_history(
             topic,
             client_id,
         )
+    is_recent = disconnect is not None and disconnect.time_ms > now_ms - RECENT_MS
+    if disconnect is not None and is_recent and disconnect.failures >= REPEATED_FAILURES:
+        yield _finding(
+            Code.CLIENT_DISCONNECTED,
+            f"the broker has closed the last {disconnect.failures:,} connections of {who}:"
+            f" {disconnect.reason}",
+            "it misses messages or gets them late, and its will is published",
+            "correct the client; if it misses its keep alive, check whether its loop blocks",
+            "get",
+            topic,
+            client_id,
+        )
     for one in dropped:
-        if one.cause in LOSSES and one.last_ms > now_ms - DROPPED_RECENTLY_MS:
+        if one.cause in LOSSES and one.last_ms > now_ms - RECENT_MS:
             reason, remedy = LOSSES[one.cause]
             messages = "at least " * (one.cause == Drop.DELETED) + counted(one.messages, "message")
             yield _finding(
                 Code.MESSAGES_DROPPED,
                 f"{who} has lost {messages}: {reason}",
-                "it will not get them",
+                "they are not sent again",
                 remedy,
                 "get",
                 topic,

@@ -50,6 +50,7 @@ class Code(StrEnum):
     TRANSACTION_OPEN = auto()
     REPLICATION_LAGS = auto()
     CLIENT_ID_SHARED = auto()
+    CLIENT_DISCONNECTED = auto()
     NO_CONSUMERS = auto()
     NOT_ACKNOWLEDGING = auto()
     RATE_LIMITED = auto()

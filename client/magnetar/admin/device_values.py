@@ -153,11 +153,14 @@ class Disconnect:
         time_ms: When it has ended.
         address: The client's host and port, or empty if they are unknown.
         reason: Why it has ended.
+        failures: How many connections in a row, at most 10 minutes apart, the broker has closed
+            for a missed keep alive or an invalid packet. 0 if this one ended otherwise.
     """
 
     time_ms: int
     address: str
     reason: str
+    failures: int = 0
 
 
 @dataclass(frozen=True, slots=True)

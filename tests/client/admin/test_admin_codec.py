@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from magnetar.admin import (
+    device_values,
     exchange_values,
     group_values,
     inspection_values,
@@ -55,11 +56,15 @@ KINDS = [
         inspection_values,
         exchange_values,
         group_values,
+        device_values,
     )
     for kind in vars(module).values()
     if dataclasses.is_dataclass(kind) and kind not in (MessageId, ScheduledId)
 ]
 MESSAGES = {
+    "Device": pb.DeviceReply,
+    "DeviceList": pb.DevicesReply,
+    "RetainedPage": pb.RetainedPageReply,
     "TopicPage": pb.ListTopicsReply,
     "SchedulePage": pb.ListScheduledReply,
     "GroupList": pb.ListGroupsReply,

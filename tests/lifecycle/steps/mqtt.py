@@ -209,6 +209,44 @@ async def reset_device(world: World, target: tuple[Site, str]) -> None:
         world.fleets[site].owed.pop(name, None)
 
 
+@step(1.5, _devices)
+async def end_device_session(world: World, target: tuple[Site, str]) -> None:
+    """An administrator ends a session, connected or not. It stays ended, and its will goes out."""
+    (site, name), devices = target, target[0].admin.devices
+    fleet = world.fleets[site]
+    await connect_device(world, target)
+    await publish_to_devices(world, site)
+    if world.chance(0.5):
+        backlog, owed = await devices.end_session(name, topic=TOPIC), fleet.owed.pop(name)
+        require(backlog >= len(owed), MANUAL, f"{name} had a backlog of {backlog}, not {owed}")
+    else:
+        will = Will(f"{name}/in", b"%d" % world.new_number(), delay_s=3_600, retain=True)
+        async with _connected(world, site, name, will=will, **PERSISTENT) as client:
+            await devices.end_session(name, topic=TOPIC)
+            await client.closed()
+        del fleet.owed[name]
+        fleet.published(name, will.payload, will.retain)
+    await (restart_broker(world, site) if world.chance(0.3) else site.admin.topics.unload(TOPIC))
+    await connect_device(world, target)
+
+
+@step(1.5, _with_devices)
+async def delete_retained_state(world: World, site: Site) -> None:
+    """An administrator sees the retained states, and deletes one."""
+    await retain_states(world, site)
+    devices, retained = site.admin.devices, world.fleets[site].retained
+    page = await devices.list_retained(mqtt_filter="states/+/now", topic=TOPIC)
+    found = {one.mqtt_topic: one.message.payload for one in page.nodes}
+    found.pop("states/last/now", None)
+    wanted = {name: one for name, one in retained.items() if one and name.startswith("states/")}
+    require(found == wanted, LOST, f"{site} lists the retained messages {found}, not {wanted}")
+    if wanted:
+        await devices.delete_retained(name := world.random.choice(sorted(wanted)), topic=TOPIC)
+        retained[name] = b""
+        await site.admin.topics.unload(TOPIC)
+        await read_states(world, site)
+
+
 @step(3, _with_devices)
 async def lose_connection(world: World, site: Site) -> None:
     """Restart a broker or unload the topic under a connection with a clean session and a will.

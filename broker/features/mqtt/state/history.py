@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from magnetar.admin.device_values import Disconnect, DroppedMessages, Takeover
 
 MAX_TAKEOVERS: Final = 5
+RECENT_MS: Final = 600_000
 MAX_ENDED: Final = 1_000
 """How many client ids keep their history after the end of their session."""
 
@@ -40,6 +42,12 @@ class History:
         """Whether its session has skipped a deleted part of the log since it began to lag."""
         self._dropped: dict[str, _Dropped] = {}
 
+    def add_disconnect(self, now_ms: int, address: str, reason: str, is_failure: bool) -> None:
+        last, failures = self.disconnect, int(is_failure)
+        if is_failure and last is not None and last.time_ms > now_ms - RECENT_MS:
+            failures += last.failures
+        self.disconnect = Disconnect(now_ms, address, reason, failures)
+
     def add_takeover(self, takeover: Takeover) -> None:
         self.takeovers = (*self.takeovers, takeover)[-MAX_TAKEOVERS:]
 
@@ -47,8 +55,9 @@ class History:
         before = self._dropped.get(cause)
         self._dropped[cause] = _Dropped(messages + (before.messages if before else 0), now_ms)
 
-    def last_drop_ms(self, cause: str) -> int:
-        return self._dropped[cause].last_ms if cause in self._dropped else 0
+    def has_dropped(self, causes: Container[str], since_ms: int) -> bool:
+        dropped = self._dropped.items()
+        return bool(dropped) and any(x in causes and one.last_ms > since_ms for x, one in dropped)
 
     @property
     def dropped(self) -> tuple[DroppedMessages, ...]:

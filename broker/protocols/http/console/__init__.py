@@ -20,6 +20,7 @@ Modules, in reading order:
 - `topology_drawing`: lays out exchanges, bindings and queues
 - `transaction_pages`: the open transactions
 - `connection_pages`, `user_pages`, `tenant_choice`: connections and users, and whose are shown
+- `device_pages`: MQTT sessions and retained messages
 - `rendering`: the template engine, which escapes and shortens every value
 - `listing`: filters, sorts and pages a list
 - `payloads`, `charts`, `formats`: turn values into text and drawings

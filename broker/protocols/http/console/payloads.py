@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import json
 import re
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 from magnetar.admin.topic_values import StoredMessage
@@ -34,8 +33,15 @@ def payload_of(
     """
     if message.decoded is not None and wanted in ("auto", "json"):
         data = message.decoded.encode()
-        message = replace(message, data=data, data_bytes=len(data))
-    data, is_whole = message.data, len(message.data) == message.data_bytes
+        return format_payload(data, len(data), wanted, max_characters, indent)
+    return format_payload(message.data, message.data_bytes, wanted, max_characters, indent)
+
+
+def format_payload(
+    data: bytes, size_bytes: int, wanted: str, max_characters: int, indent: bool = True
+) -> Payload:
+    """Like `payload_of`, for the first bytes of a payload of `size_bytes`."""
+    is_whole = len(data) == size_bytes
     shown, text = wanted, None
     is_indented = wanted == "json" or (wanted == "auto" and indent)
     if is_indented and is_whole and len(data) <= MAX_JSON_BYTES:
@@ -43,7 +49,7 @@ def payload_of(
     if text is None:
         is_hex = wanted == "hex" or (wanted == "auto" and not _is_text(data[:max_characters]))
         limit = max_characters // 4 if is_hex else 4 * max_characters
-        data, is_whole = data[:limit], message.data_bytes <= min(limit, len(data))
+        data, is_whole = data[:limit], size_bytes <= min(limit, len(data))
         shown, text = ("hex", _hex(data)) if is_hex else ("text", _text(data, is_whole))
     text = escaped_text(text.replace("\r\n", "\n"))
     return Payload(text[:max_characters], shown, not is_whole or len(text) > max_characters)

@@ -15,7 +15,7 @@ from markupsafe import Markup, escape
 from broker.access.rules import Resource
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Values, url
-from broker.protocols.http.console.payloads import FORMATS, payload_of
+from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
 from broker.service.doctor.findings import counted, duration, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
@@ -58,6 +58,7 @@ class Templates:
             here=_here,
             subject_url=_subject_url,
             payload_of=payload_of,
+            format_payload=format_payload,
             first=lambda mapping, count: list(islice(mapping.items(), count)),
             FORMATS=FORMATS,
             version=__version__,

@@ -93,11 +93,12 @@ class DeviceWill(Model):
 
 
 class Disconnect(Model):
-    """The end of an MQTT client's connection."""
+    """The end of an MQTT client's connection, and how many in a row the broker has closed."""
 
     time_ms: int
     address: str
     reason: str
+    failures: int
 
 
 class Takeover(Model):

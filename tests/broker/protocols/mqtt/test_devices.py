@@ -238,6 +238,29 @@ async def test_doctor_names_two_clients_with_one_id(cluster, options):
 
 
 @extended
+async def test_doctor_says_why_a_client_without_a_session_keeps_being_disconnected(cluster):
+    admin = (await cluster.sdk()).admin
+
+    async def fail():
+        faulty = await cluster.client("faulty")
+        faulty.start_publishing("a/+", b"")
+        await faulty.closed()
+
+    await fail()
+    await fail()
+    assert not await device_findings(admin)
+    await fail()
+
+    async def codes():
+        return [one.code for one in await device_findings(admin)]
+
+    await eventually(codes, ["client_disconnected"])
+    assert "a/+" in (await device_findings(admin))[0].problem
+    await (await cluster.client("faulty")).disconnect()
+    await eventually(codes, [])
+
+
+@extended
 async def test_doctor_tells_an_offline_client_from_one_that_does_not_acknowledge(
     cluster, monkeypatch
 ):

@@ -1,0 +1,174 @@
+"""The pages of MQTT sessions and retained messages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from broker.access.rules import PRODUCE, Resource
+from broker.protocols.http.console.listing import PAGE_ROWS, Listing
+from broker.protocols.http.console.page import (
+    TOPIC,
+    Action,
+    Call,
+    Done,
+    Page,
+    Question,
+    Values,
+    url,
+)
+from broker.protocols.http.console.payloads import FORMATS
+from broker.service.administration.local_devices import DEVICES, SUBSCRIPTIONS
+from broker.service.doctor import device_rules
+from broker.service.doctor.findings import counted, short_name
+from magnetar.abridge import quoted
+from magnetar.admin.device_values import DeviceSubscription, DeviceSummary
+from magnetar.admin.pages import MAX_LIMIT, MAX_SEARCH_CHARACTERS, PageInfo, PageRequest
+from magnetar.errors import InvalidArgument, MessageNotFound, ResourceNotFound
+from magnetar.mqtt_filters import DEFAULT_TOPIC
+from magnetar.topic import TopicName
+
+
+def _name(call: Call) -> str:
+    """Return the client id or the MQTT topic. It may begin or end with a space."""
+    return call.query.get("name", "")
+
+
+async def _devices(call: Call) -> Values:
+    values: Values = {}
+
+    async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSummary], PageInfo]:
+        filters = {name: call.text(name) for name in ("tenant", "namespace", "topic", "state")}
+        found = await call.administration.devices.list(page, **filters)
+        values["topics"] = found.topics
+        return found.devices, found.page
+
+    devices = await Listing.fetched("devices", fetch, call.query, DEVICES)
+    return values | {"devices": devices}
+
+
+async def _device(call: Call) -> Values:
+    topics = [call.topic] if call.topic else await _topics_of_client(call)
+    values: Values = {"name": _name(call), "topics": topics, "device": None, "problem": ""}
+    if len(topics) > 1:
+        return values
+    resource = Resource.named(topic=topics[0])
+    await call.broker.permit(call.principal, "devices.get", resource)
+
+    async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSubscription], PageInfo]:
+        found = await call.administration.devices.get(_name(call), page, topic=topics[0])
+        values["device"] = found
+        return found.subscriptions, found.page
+
+    try:
+        subscriptions = await Listing.fetched("subscriptions", fetch, call.query, SUBSCRIPTIONS)
+    except (ResourceNotFound, InvalidArgument) as error:
+        return values | {"problem": str(error)}
+    return values | {
+        "subscriptions": subscriptions,
+        "findings": [*device_rules.of_device(values["device"], call.broker.clock.wall_ms())],
+        "may_close": await call.may("devices.close", resource),
+    }
+
+
+async def _topics_of_client(call: Call) -> list[str]:
+    """Return the topics in which a client id has a session, or else the most likely one."""
+    page = PageRequest(_name(call)[:MAX_SEARCH_CHARACTERS], limit=MAX_LIMIT)
+    found = await call.administration.devices.list(page, namespace=call.namespace)
+    if topics := [one.topic for one in found.devices if one.client_id == _name(call)]:
+        return topics
+    if len(found.topics) == 1:
+        return [found.topics[0].topic]
+    return [TopicName.parse(f"{call.namespace}/{DEFAULT_TOPIC}".lstrip("/")).full]
+
+
+async def _ask_to_disconnect(call: Call) -> Question:
+    device = await call.administration.devices.get(_name(call), PageRequest(), topic=call.topic)
+    summary = device.summary
+    text = "Its session stays, and most clients connect again by themselves."
+    if not summary.expiry_s:
+        backlog = counted(summary.backlog_messages, "message")
+        text = f"Its session ends with the connection, so its backlog of {backlog} is lost."
+    if device.will is not None:
+        is_delayed = bool(device.will.delay_s and summary.expiry_s)
+        text += f" Its will is published{', unless it returns in time' * is_delayed}."
+    return Question(f"Disconnect {_name(call)}?", text, "Disconnect")
+
+
+async def _disconnect(call: Call) -> Done:
+    await call.administration.devices.disconnect(_name(call), topic=call.topic)
+    return Done(url("device", topic=call.topic, name=_name(call)), "Closed the connection.")
+
+
+async def _ask_to_end(call: Call) -> Question:
+    device = await call.administration.devices.get(_name(call), PageRequest(), topic=call.topic)
+    subscriptions = counted(device.summary.subscriptions, "subscription")
+    backlog = counted(device.summary.backlog_messages, "message")
+    text = f"This deletes its {subscriptions} and its backlog of {backlog}."
+    text += " The client is disconnected." * (device.connection is not None)
+    text += " Its will is published." * (device.will is not None)
+    return Question(f"End the session of {_name(call)}?", text, "End session")
+
+
+async def _end_session(call: Call) -> Done:
+    backlog = await call.administration.devices.end_session(_name(call), topic=call.topic)
+    notice = f"Ended the session {quoted(_name(call))}, and dropped {counted(backlog, 'message')}."
+    return Done(url("devices", topic=call.topic), notice)
+
+
+async def _retained(call: Call) -> Values:
+    devices, name, mqtt_filter = call.administration.devices, _name(call), call.text("filter")
+    prefix = "" if mqtt_filter else call.query.get("prefix", "")
+    values: Values = {
+        "prefix": prefix,
+        "filter": mqtt_filter,
+        "format": call.text("format") if call.text("format") in FORMATS else FORMATS[0],
+        "found": None,
+        "message": None,
+        "problem": "",
+    }
+    try:
+        if name:
+            values["message"] = await devices.get_retained(name, topic=call.topic)
+        else:
+            values["found"] = await devices.list_retained(
+                prefix,
+                mqtt_filter=mqtt_filter,
+                topic=call.topic,
+                limit=PAGE_ROWS,
+                after=call.text("after"),
+            )
+    except (InvalidArgument, MessageNotFound) as error:
+        values["problem"] = str(error)
+    return values
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    await call.broker.mqtt.permit(call.principal, PRODUCE, TopicName.parse(call.topic), _name(call))
+    return Question(
+        f"Delete the retained message of {_name(call)}?",
+        f"New subscribers of {short_name(call.topic)} no longer get this message. Connected ones"
+        " get an empty message, as when a client deletes it.",
+        "Delete message",
+    )
+
+
+async def _delete_retained(call: Call) -> Done:
+    await call.administration.devices.delete_retained(_name(call), topic=call.topic)
+    parent, slash, _ = _name(call).rpartition("/")
+    return Done(
+        url("retained", topic=call.topic, prefix=parent + slash),
+        f"Deleted the retained message of {quoted(_name(call))}.",
+    )
+
+
+PAGES: Final = (
+    Page("devices", "devices.list", _devices),
+    Page("device", "devices.get", _device, ("namespace", "topic"), is_scope_optional=True),
+    Page("retained", "retained.read", _retained, TOPIC),
+)
+ACTIONS: Final = (
+    Action("disconnect-device", "devices.close", _disconnect, TOPIC, _ask_to_disconnect),
+    Action("end-session", "devices.close", _end_session, TOPIC, _ask_to_end),
+    Action("delete-retained", "retained.delete", _delete_retained, TOPIC, _ask_to_delete),
+)
