@@ -87,6 +87,8 @@ class OwnedQueue:
         """The next single active consumer waits for their messages, to keep the order."""
         self.redelivered_below = host.log.end_ordinal if store.own.has_delivered else 0
         """An earlier owner may have delivered the messages before this ordinal."""
+        self.last_redelivery = 0, 0
+        """How often the last redelivered message had returned, and when it was sent."""
         self._stored = store.own
         self._ttls = store.ttls or TtlHistory((0,), (_ttl_ms(self._queue.declared),))
         self._unused_since_s: float | None = self.clock.monotonic_s()

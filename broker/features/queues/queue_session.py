@@ -247,6 +247,8 @@ class QueueSession:
                 redelivered=is_old or one.redelivery_count > 0,
                 delivery_count=one.redelivery_count,
             )
+            if one.redelivery_count:
+                self._queue.last_redelivery = one.redelivery_count, self._queue.clock.wall_ms()
             if number != GETTER:
                 self._sent_bytes[number] = self._sent_bytes.get(number, 0) + len(one.entry)
         if (consumer := self._consumers.get(number)) is not None:

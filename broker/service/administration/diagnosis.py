@@ -124,6 +124,18 @@ class Diagnosis:
         """Return the findings that follow from these statistics alone, worst first."""
         return worst_first(self._of_topics(topics))
 
+    async def of_loaded(self, stats: TopicStats) -> list[Finding]:
+        """Like `of_topics` for one topic, with what its owner knows if it is a queue."""
+        found = self.of_topics([stats])
+        if not any(map(queue_rules.may_be_of_queue, found)):
+            return found
+        reports, silent = await self._routing.at_every_broker(
+            lambda broker, _: broker.inspection.symptoms(stats.topic)
+        )
+        own = (one for report in reports for one in report.findings)
+        found += (one for one in own if one.subject and one.subject.kind == queue_rules.QUEUE)
+        return worst_first(await self._queues.as_queues(found, silent))
+
     def _of_servers(self, servers: Servers, silent: Silent) -> Iterator[Finding]:
         departures, now_ms = self._broker.departures.all(), self._broker.clock.wall_ms()
         yield from server_rules.of_servers(servers)

@@ -29,6 +29,8 @@ from metadata.unloaded_state import UnloadedState
 
 TOPICS_PER_TURN: Final = 1_000
 """The number of topics to go through before yielding to the event loop."""
+REDELIVERY_MS: Final = 30_000
+"""The age up to which a redelivery is a symptom."""
 
 
 class QueueFigures(NamedTuple):
@@ -117,6 +119,7 @@ class LocalQueues:
         exchange = declared.rules.dead_letter_exchange
         topology = None if exchange is None else self._router.leased_topology(queue.namespace)
         lost_key = None if topology is None else _lost_key(queue, topology)
+        returns, redelivered_ms = queue.last_redelivery
         return QueueSymptoms(
             queue.namespace,
             declared,
@@ -132,6 +135,7 @@ class LocalQueues:
             lacks_exchange=topology is not None and exchange not in topology.exchanges,
             lost_dead_letters=0 if lost_key is None else letters.lost_messages,
             lost_key=lost_key or "",
+            returns=returns if queue.clock.wall_ms() - redelivered_ms < REDELIVERY_MS else 0,
         )
 
 

@@ -151,12 +151,11 @@ class QueueLists:
         )
         return UnroutableList(sum_of_unroutable(reports), reasons_of(silent))
 
-    async def as_queues(self, found: list[Finding], silent: Silent | None = None) -> list[Finding]:
+    async def as_queues(self, found: list[Finding], silent: Silent) -> list[Finding]:
         """Return the findings, with those of the subscriptions of queues said as queues."""
         topics = {TopicName.parse(one.topic) for one in found if queue_rules.may_be_of_queue(one)}
         namespaces = {topic: f"{topic.tenant}/{topic.namespace}" for topic in topics}
-        absent = _unreachable(silent) if silent else ()
-        topologies, _ = await self._topologies.read({*namespaces.values()}, absent)
+        topologies, _ = await self._topologies.read({*namespaces.values()}, _unreachable(silent))
         queues = {
             topic.full: (namespace, queue)
             for topic, namespace in namespaces.items()

@@ -24,6 +24,8 @@ from magnetar.admin.inspection_values import Finding, Subject
 QUEUE: Final = "queue"
 UNACKNOWLEDGED_S: Final = 30
 """How long all consumers may be full without acknowledging, while messages wait for them."""
+MANY_RETURNS: Final = 20
+"""How often a message may be requeued."""
 UNROUTABLE_MS: Final = 600_000
 """The age up to which an unroutable message is reported."""
 _BACKLOG_EFFECTS: Final = (Code.NO_CONSUMERS, Code.NOT_ACKNOWLEDGING, Code.CONSUMERS_SLOW)
@@ -49,6 +51,8 @@ class QueueSymptoms(NamedTuple):
     """Whether its dead-letter exchange does not exist."""
     lost_dead_letters: int = 0
     lost_key: str = ""
+    returns: int = 0
+    """How often a message that was just delivered again had returned."""
 
 
 def of_queue(state: QueueSymptoms) -> Iterator[Finding]:
@@ -77,6 +81,15 @@ def _of_length(state: QueueSymptoms) -> Finding | None:
         stall = (
             f"its consumers hold their whole prefetch of {counted(state.unacknowledged, 'message')}"
             f", and have acknowledged none for {duration(state.stalled_s)}"
+        )
+    is_looping = state.returns >= MANY_RETURNS and state.queue.rules.delivery_limit is None
+    if is_looping and state.consumers and (state.ready or state.unacknowledged) and not stall:
+        return Finding(
+            WARNING,
+            Code.MESSAGES_FAILING,
+            f"has a message that its consumers have requeued {state.returns:,} times",
+            "it is delivered again and again, and holds up other messages",
+            "fix the consumer, or let it reject the message without requeueing it",
         )
     if state.is_full:
         return _full(state, stall)

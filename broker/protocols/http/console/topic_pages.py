@@ -118,9 +118,7 @@ async def _topic(call: Call) -> Values:
             for one in stats.subscriptions
             if await call.may("subscriptions.stats", replace(call.resource, subscription=one.name))
         },
-        "findings": await api.queue_lists.as_queues(
-            api.diagnosis.of_topics([stats])[:SHORT_PAGE_ROWS]
-        ),
+        "findings": (await api.diagnosis.of_loaded(stats))[:SHORT_PAGE_ROWS],
         "subscriptions": Listing(
             "subscriptions",
             rows,

@@ -193,6 +193,20 @@ async def test_doctor_names_stuck_consumers_and_full_queues(nodes, admin, monkey
 
 
 @extended
+async def test_doctor_names_a_message_that_is_requeued_again_and_again(nodes, admin):
+    await admin.queues.create("jobs", **IN)
+    async with channel_at(nodes[1]) as channel:
+        await channel.send("jobs")
+        for _ in range(queue_rules.MANY_RETURNS):
+            await channel.basic_nack((await channel.basic_get("jobs"))[0].delivery_tag)
+        (tag,) = await channel.hold("jobs", 1)
+        (found,) = await problems(admin)
+        assert found.problem.endswith("has a message that its consumers have requeued 20 times")
+        await channel.basic_reject(tag, requeue=False)
+        await eventually(lambda: codes(admin), [])
+
+
+@extended
 async def test_doctor_names_dead_letters_that_reach_no_queue(nodes, admin):
     await admin.queues.create("jobs", arguments={"x-dead-letter-exchange": "failed"}, **IN)
     (found,) = await problems(admin)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.http.console.page import url
+from broker.service.administration.local_queues import FiguresReport, LocalQueues
 from magnetar.admin.exchange_values import BindingInfo
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.threaded import pika_channel
@@ -176,6 +177,30 @@ async def test_any_name_works_and_stays_text(all_ports: World) -> None:
         assert page.status == 200, page.text
         assert "a&b" in page.text and "<b>a" not in page.html and "i" not in page.tags, page.url
     assert await all_ports.client.admin.exchanges.bindings(namespace=space) == ()
+
+
+async def test_the_page_of_a_topic_speaks_of_its_queue(world: World) -> None:
+    space = namespace_of(topic := await world.topic())
+    delay = {"x-message-ttl": 3_600_000, "x-dead-letter-exchange": "amq.direct"}
+    async with world.visitor(tenant_of(topic)) as visitor:
+        for name, arguments, text in [("jobs", {}, "no consumer"), ("later", delay, "never had")]:
+            await world.client.admin.queues.create(name, arguments=arguments, namespace=space)
+            await world.client.publish("", name, b"job", namespace=space)
+            page = await visitor.get("topic", topic=f"{space}/{name}")
+            assert f"queue '{name}' of {space} has {text}" in page.text
+            assert page.text.count(f"of {space}") == 1
+
+
+async def test_figures_that_no_broker_has_are_not_shown_as_zero(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def nothing(*_: object) -> FiguresReport:
+        return FiguresReport([], True)
+
+    await world.client.admin.queues.create("jobs")
+    monkeypatch.setattr(LocalQueues, "figures", nothing)
+    async with world.visitor("root") as visitor:
+        assert "jobs public/default figures unknown" in (await visitor.get("queues")).text
 
 
 async def test_lists_are_paged_load_no_topic_and_hide_other_tenants(world: World) -> None:
