@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
+from urllib.request import urlopen
 
 import pytest
 
@@ -101,6 +103,22 @@ async def test_a_burst_is_shared_between_both_brokers(clients, api, owner):
     await clients["broker-1"].publish(queue, *bodies)
 
     assert sorted([one for x in clients.values() for one in await x.bodies(5)]) == bodies
+
+
+async def test_the_list_of_queues_names_the_old_broker(old_cluster, new_ports, clients, api):
+    for owner in clients:
+        queue = await queue_at(owner, f"listed-{owner}", clients["new"], api)
+        await clients["new"].publish(queue, b"a")
+        base = f"http://{LOOPBACK}:{new_ports['admin']}/admin/v2/queues"
+        with urlopen(f"{base}?search={queue}") as reply:
+            listed = json.load(reply)
+        assert [*listed["page"]["unanswered"]] == ["broker-1"]
+        assert [one["known"] for one in listed["queues"]] == [owner == "new"]
+        with urlopen(f"{base}/public/default/{queue}") as reply:
+            assert json.load(reply)["messages"] == 1
+    command = magnetar("admin", "queues", "list", "--json", "--url", old_cluster.service_url)
+    listed = json.loads(subprocess.check_output(command, env=tree_environment()))
+    assert (queue, False) in [(one["name"], one["known"]) for one in listed]
 
 
 def test_what_the_old_broker_would_ignore_is_refused(api):

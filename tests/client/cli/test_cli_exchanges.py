@@ -7,6 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from broker.service.administration.definitions.reader import read_definitions
+from magnetar.cli.admin import queues
 from magnetar.cli.app import app
 from magnetar.cli.messaging.definitions_file import read_document
 from tests.client.cli.test_admin_cli import Shell, shell
@@ -44,7 +45,7 @@ def run(url, *words):
     return CliRunner().invoke(app, ["exchanges", *map(str, words), "--url", url])
 
 
-def test_commands(shell: Shell, url):
+def test_commands(shell: Shell, url, monkeypatch):
     shell.text("exchanges create h --type headers")
     shell.text("queues create q --argument x-max-length=5")
     shell.text("exchanges bind h q --argument size=2")
@@ -66,6 +67,10 @@ def test_commands(shell: Shell, url):
     shell.text("queues create empty")
     assert [one["ready"] for one in shell.json("queues list")] == [0, 1]
     assert [one["name"] for one in shell.json("queues list --sort=-ready --limit 1")] == ["q"]
+    monkeypatch.setattr(queues, "MAX_LIMIT", 1)
+    assert [one["known"] for one in shell.json("queues list")] == [True, True]
+    monkeypatch.setattr(queues, "MAX_OFFSET", 0)
+    assert [one["known"] for one in shell.json("queues list")] == [True, False]
     shell.text("queues delete empty --yes")
     assert "--yes" in str(shell.error("queues purge q"))
     assert shell.text("queues purge q --yes") == "deleted 1 message\n"
