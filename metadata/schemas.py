@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -15,6 +16,7 @@ from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Guard, MetadataStore, child_names, parent_of
 
+BUCKETS_AT_ONCE: Final = 16
 MAX_CONFLICTS: Final = 20
 """The maximum number of attempts for a change that conflicts with other writers."""
 
@@ -144,13 +146,12 @@ class SchemaRepository:
 
     async def subjects(self, tenant: str, namespace: str) -> list[Subject]:
         folder = paths.subjects_of(tenant, namespace)
-        return sorted(
-            [
-                Subject(tenant, namespace, paths.decode_name(name))
-                for bucket in await child_names(self._store, folder)
-                for name in await child_names(self._store, f"{folder}/{bucket}")
-            ]
-        )
+        buckets, names = await child_names(self._store, folder), list[str]()
+        for start in range(0, len(buckets), BUCKETS_AT_ONCE):
+            some = (f"{folder}/{one}" for one in buckets[start : start + BUCKETS_AT_ONCE])
+            for found in await asyncio.gather(*(child_names(self._store, x) for x in some)):
+                names += found
+        return sorted(Subject(tenant, namespace, paths.decode_name(name)) for name in names)
 
     async def count_in_bucket(self, subject: Subject) -> int:
         """Return the number of subjects in the same of the namespace's 256 folders."""

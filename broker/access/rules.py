@@ -159,7 +159,7 @@ RULES: Final[Mapping[str, Need]] = {
     "messages.last_ids": Need.USE,
     GET_SCHEMA: Need.USE,
     "schemas.check": Need.USE,
-    FIND_SCHEMA: Need.ROLE,  # the registry then checks the subjects that have the id
+    FIND_SCHEMA: Need.ROLE,  # the registry then checks each subject
     REGISTER_SCHEMA: Need.PRODUCE,
     "schemas.configure": Need.TENANT,
     UPLOAD_SCHEMA: Need.TENANT,

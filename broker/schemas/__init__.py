@@ -4,6 +4,8 @@
 - `definitions`: validates a schema of any type, and compares two.
 - `language`: what the schema languages have in common, and the limits on their work.
 - `avro_language`, `json_schema_language`, `protobuf_language`: one language each.
+- `files`: converts between a schema and the text of a .proto, .avsc or JSON Schema file.
+- `fields`, `differences`: list a schema's fields, and compare two versions for people.
 - `decoding`: shows stored payloads and keys as JSON.
 - `confluent`: the subjects and ids of Confluent's API.
 """

@@ -10,6 +10,7 @@ from typing import Final
 from broker.access.audit import audited
 from broker.api.requests import Principal
 from broker.schemas.definitions import identity_of, normalized, parse, why_unreadable
+from broker.schemas.fields import fields_of
 from magnetar.errors import (
     IncompatibleSchema,
     InvalidArgument,
@@ -18,7 +19,7 @@ from magnetar.errors import (
     ResourceNotFound,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.schema_info import SchemaInfo, SchemaVersion
+from magnetar.schema_info import PROTO_TEXT, SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from metadata.levels import SCHEMAS
 from metadata.partitioned_topics import PartitionedTopicRepository
@@ -31,6 +32,7 @@ from tenants.resolver import PolicyResolver
 
 MAX_VERSIONS: Final = 1_000
 MAX_HISTORY_BYTES: Final = 900_000
+MAX_OTHER_FORMS: Final = 20
 UNKNOWN_VERSION: Final = (1 << 62) - 1
 """The version of a copied message whose schema is lost. No schema ever has this number."""
 
@@ -216,7 +218,23 @@ def with_version(name: str, history: SchemaHistory, version: SchemaVersion) -> S
 
 def _find(versions: Sequence[SchemaVersion], schema: SchemaInfo) -> SchemaVersion | None:
     identity = identity_of(schema)
-    return next((one for one in reversed(versions) if identity_of(one.schema) == identity), None)
+    found = next((one for one in reversed(versions) if identity_of(one.schema) == identity), None)
+    return found or _find_other_form(versions, schema)
+
+
+def _find_other_form(versions: Sequence[SchemaVersion], schema: SchemaInfo) -> SchemaVersion | None:
+    """Match an uploaded .proto file with a client's descriptor of it, whose bytes differ."""
+    others = [
+        one
+        for one in reversed(versions)
+        if one.schema.type == schema.type == "PROTOBUF_NATIVE"
+        and (PROTO_TEXT in one.schema.properties) != (PROTO_TEXT in schema.properties)
+    ]
+    if not others:
+        return None
+    parse(schema)
+    fields = fields_of(schema)
+    return next((x for x in others[:MAX_OTHER_FORMS] if fields_of(x.schema) == fields), None)
 
 
 async def _check_new(

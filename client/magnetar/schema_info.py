@@ -7,6 +7,9 @@ from dataclasses import dataclass, field
 
 __all__ = ["SchemaInfo", "SchemaVersion"]
 
+PROTO_TEXT = "magnetar.proto_text"
+"""The property with the text of the .proto file from which a schema was uploaded."""
+
 
 @dataclass(frozen=True, slots=True)
 class SchemaInfo:

@@ -129,6 +129,8 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "TraceMessage": "messages.trace",
     "GetSchema": "schemas.get",
     "ListSchemas": "schemas.get",
+    "ListSubjects": "schemas.find",
+    "DiffSchemas": "schemas.find",
     "CheckSchema": "schemas.check",
     "UploadSchema": "schemas.upload",
     "GetSchemaById": "schemas.get",

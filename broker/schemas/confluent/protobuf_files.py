@@ -69,17 +69,54 @@ def resolved(text: str, referenced: Mapping[str, str]) -> tuple[str, str]:
         own, imported = files_of(definition)
         own.name = name
         available = imported | available | {name: own}
+    return _definition(root, available, [root]), serialized(root)
+
+
+def _definition(
+    root: FileDescriptorProto, available: Files, parsed: Iterable[FileDescriptorProto]
+) -> str:
+    """Check the root with its imports, and normalize the files that were just parsed."""
     root.name = _ROOT
     files, pool = _with_imports(root, available), DescriptorPool()
     for one in files:
         pool.AddSerializedFile(one.SerializeToString())
-    _normalize(root, pool)
+    for one in parsed:
+        _normalize(one, pool)
     document = {
         "fileDescriptorSet": serialized(FileDescriptorSet(file=files)),
         "rootMessageTypeName": "",
         "rootFileDescriptorName": _ROOT,
     }
-    return json.dumps(document), serialized(root)
+    return json.dumps(document)
+
+
+def joined(text: str, imports: Mapping[str, str]) -> str:
+    """Like `resolved`, with the texts of all imported files. Return only the definition."""
+    files, pending = {_ROOT: parse_proto(text)}, [_ROOT]
+    while pending:
+        for name in files[pending.pop()].dependency:
+            if name in files or name in _WELL_KNOWN or (name in _STAND_INS and name not in imports):
+                continue
+            if name not in imports:
+                raise ValueError(
+                    f"it imports {name!r}; upload it with the command line, from a folder in which"
+                    " that file is found"
+                )
+            try:
+                files[name] = parse_proto(imports[name])
+            except ValueError as error:
+                raise ValueError(f"{name}: {error}") from None
+            files[name].name = name
+            pending.append(name)
+    root = files.pop(_ROOT)
+    return _definition(root, files, [root, *files.values()])
+
+
+def message_names(definition: str) -> list[str]:
+    """Return the full names of the messages in a definition's root file, in their order."""
+    root = files_of(definition)[0]
+    found = scopes(root.package, root.message_type)
+    return [name for name, one in found if not one.options.map_entry]
 
 
 def files_of(definition: str) -> tuple[FileDescriptorProto, Files]:
@@ -91,7 +128,7 @@ def files_of(definition: str) -> tuple[FileDescriptorProto, Files]:
         name = next(
             file.name
             for file in found.file
-            if any(full == message for full, _ in _scopes(file.package, file.message_type))
+            if any(full == message for full, _ in scopes(file.package, file.message_type))
         )
     else:
         name = document["rootFileDescriptorName"]
@@ -149,10 +186,11 @@ def _built_in(name: str) -> FileDescriptorProto:
     return file
 
 
-def _scopes(prefix: str, messages: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+def scopes(prefix: str, messages: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each message and nested message, after its full name."""
     for one in messages:
         yield (full := f"{prefix}.{one.name}".lstrip(".")), one
-        yield from _scopes(full, one.nested_type)
+        yield from scopes(full, one.nested_type)
 
 
 def _normalize(file: FileDescriptorProto, pool: DescriptorPool) -> None:
@@ -160,7 +198,7 @@ def _normalize(file: FileDescriptorProto, pool: DescriptorPool) -> None:
     file.ClearField("source_code_info")
     if file.syntax == "proto2":
         file.ClearField("syntax")
-    for name, scope in [(file.package, file), *_scopes(file.package, file.message_type)]:
+    for name, scope in [(file.package, file), *scopes(file.package, file.message_type)]:
         for field in scope.extension:
             extension: Any = pool.FindExtensionByName(f"{name}.{field.name}".lstrip("."))
             field.extendee = f".{extension.containing_type.full_name}"

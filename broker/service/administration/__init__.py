@@ -40,6 +40,7 @@ Modules, in reading order:
 - `refused_clients`: the refusals that `magnetar doctor` reports
 - `connections`: lists and closes the connections of clients
 - `devices`, `local_devices`: MQTT sessions and retained messages, and the owner's part in that
+- `schemas`: lists the schemas of all namespaces, and shows and compares their versions
 - `transactions`, `local_transactions`: list the open transactions, and abort one
 - `client_privacy`: hides users and addresses in statistics
 - `other_brokers`: asks all other brokers through the SDK

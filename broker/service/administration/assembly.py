@@ -46,6 +46,7 @@ from broker.service.administration.resizing import Resizing
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routed_trace import RoutedTrace
 from broker.service.administration.routing import Routing
+from broker.service.administration.schemas import SchemaAdministration
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
@@ -189,6 +190,7 @@ def administration_of(
         ),
         broker.schemas,
         broker.subjects,
+        SchemaAdministration(broker),
         broker.offset_mirror,
         broker.shares,
         RoutedGroups(broker, routing, ShareAdministration(broker.shares, topics.subscriptions)),

@@ -38,6 +38,7 @@ from broker.service.administration.queue_lists import QueueLists
 from broker.service.administration.queue_view import QueueView
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routed_trace import RoutedTrace
+from broker.service.administration.schemas import SchemaAdministration
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
@@ -95,6 +96,7 @@ class AdministrationApi:
     diagnosis: Diagnosis
     schemas: SchemaRegistry
     subjects: SubjectContext
+    schema_lists: SchemaAdministration
     offset_mirror: OffsetMirror
     shares: ShareRequests
     groups: RoutedGroups

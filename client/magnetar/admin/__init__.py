@@ -22,7 +22,7 @@ Modules:
 - `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
 - `transactions`, `transaction_values`: the open transactions of all protocols.
-- `schemas`: the schemas of topics.
+- `schemas`, `schema_values`: the schemas of topics, and Confluent's subjects.
 - `exchanges`, `queues`: exchanges, bindings and queues. `topology_pages` reads their lists.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.

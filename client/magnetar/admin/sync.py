@@ -255,6 +255,8 @@ class Schemas(_Blocking[AsyncSchemas]):
 
     get = _blocking(AsyncSchemas.get)
     list = _blocking(AsyncSchemas.list)
+    subjects = _blocking(AsyncSchemas.subjects)
+    diff = _blocking(AsyncSchemas.diff)
     upload = _blocking(AsyncSchemas.upload)
     check = _blocking(AsyncSchemas.check)
     delete = _blocking(AsyncSchemas.delete)

@@ -73,6 +73,8 @@ READS = frozenset(
         "GetSchema",
         "GetSchemaById",
         "ListSchemas",
+        "ListSubjects",
+        "DiffSchemas",
         "CheckSchema",
         "ListExchanges",
         "GetExchange",

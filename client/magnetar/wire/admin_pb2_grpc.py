@@ -514,6 +514,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.ListSubjects = channel.unary_unary(
+                '/magnetar.v1.Admin/ListSubjects',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListSubjectsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SubjectsReply.FromString,
+                _registered_method=True)
+        self.DiffSchemas = channel.unary_unary(
+                '/magnetar.v1.Admin/DiffSchemas',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.DiffSchemasRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.SchemaDiffReply.FromString,
+                _registered_method=True)
         self.GetSchemaById = channel.unary_unary(
                 '/magnetar.v1.Admin/GetSchemaById',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.GetSchemaByIdRequest.SerializeToString,
@@ -1433,6 +1443,20 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListSubjects(self, request, context):
+        """Lists the topics' schemas and Confluent's subjects that the caller may read.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DiffSchemas(self, request, context):
+        """Returns the differences between two versions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetSchemaById(self, request, context):
         """Returns the schema that an id in Confluent's payload prefix names, in the topic's namespace.
         """
@@ -2302,6 +2326,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DeleteSchema,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'ListSubjects': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSubjects,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListSubjectsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SubjectsReply.SerializeToString,
+            ),
+            'DiffSchemas': grpc.unary_unary_rpc_method_handler(
+                    servicer.DiffSchemas,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.DiffSchemasRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.SchemaDiffReply.SerializeToString,
             ),
             'GetSchemaById': grpc.unary_unary_rpc_method_handler(
                     servicer.GetSchemaById,
@@ -5196,6 +5230,60 @@ class Admin:
             '/magnetar.v1.Admin/DeleteSchema',
             magnetar_dot_wire_dot_admin__pb2.DeleteSchemaRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSubjects(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListSubjects',
+            magnetar_dot_wire_dot_admin__pb2.ListSubjectsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SubjectsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DiffSchemas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/DiffSchemas',
+            magnetar_dot_wire_dot_admin__pb2.DiffSchemasRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.SchemaDiffReply.FromString,
             options,
             channel_credentials,
             insecure,

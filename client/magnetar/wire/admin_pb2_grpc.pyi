@@ -171,6 +171,10 @@ class AdminStub:
     CheckSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.DoneReply]
     """Fails if UploadSchema would refuse the schema."""
     DeleteSchema: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteSchemaRequest, _admin_pb2.DoneReply]
+    ListSubjects: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListSubjectsRequest, _admin_pb2.SubjectsReply]
+    """Lists the topics' schemas and Confluent's subjects that the caller may read."""
+    DiffSchemas: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DiffSchemasRequest, _admin_pb2.SchemaDiffReply]
+    """Returns the differences between two versions."""
     GetSchemaById: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetSchemaByIdRequest, _admin_pb2.SchemaReply]
     """Returns the schema that an id in Confluent's payload prefix names, in the topic's namespace."""
     RegisterSchemaId: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RegisterSchemaIdRequest, _admin_pb2.SchemaIdReply]
@@ -400,6 +404,10 @@ class AdminAsyncStub(AdminStub):
     CheckSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.SchemaRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Fails if UploadSchema would refuse the schema."""
     DeleteSchema: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteSchemaRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    ListSubjects: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListSubjectsRequest, _admin_pb2.SubjectsReply]  # type: ignore[assignment]
+    """Lists the topics' schemas and Confluent's subjects that the caller may read."""
+    DiffSchemas: _aio.UnaryUnaryMultiCallable[_admin_pb2.DiffSchemasRequest, _admin_pb2.SchemaDiffReply]  # type: ignore[assignment]
+    """Returns the differences between two versions."""
     GetSchemaById: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetSchemaByIdRequest, _admin_pb2.SchemaReply]  # type: ignore[assignment]
     """Returns the schema that an id in Confluent's payload prefix names, in the topic's namespace."""
     RegisterSchemaId: _aio.UnaryUnaryMultiCallable[_admin_pb2.RegisterSchemaIdRequest, _admin_pb2.SchemaIdReply]  # type: ignore[assignment]
@@ -1202,6 +1210,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.DeleteSchemaRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListSubjects(
+        self,
+        request: _admin_pb2.ListSubjectsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SubjectsReply, _abc.Awaitable[_admin_pb2.SubjectsReply]]:
+        """Lists the topics' schemas and Confluent's subjects that the caller may read."""
+
+    @_abc_1.abstractmethod
+    def DiffSchemas(
+        self,
+        request: _admin_pb2.DiffSchemasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SchemaDiffReply, _abc.Awaitable[_admin_pb2.SchemaDiffReply]]:
+        """Returns the differences between two versions."""
 
     @_abc_1.abstractmethod
     def GetSchemaById(

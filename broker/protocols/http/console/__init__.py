@@ -18,6 +18,7 @@ Modules, in reading order:
 - `connect_pages`: a first program for each family of clients
 - `queue_pages`, `queue_policy_pages`, `bindings`: queues, their policies, and bindings
 - `topology_drawing`: lays out exchanges, bindings and queues
+- `schema_pages`: schemas, their versions and differences
 - `transaction_pages`: the open transactions
 - `connection_pages`, `user_pages`, `tenant_choice`: connections and users, and whose are shown
 - `device_pages`: MQTT sessions and retained messages

@@ -52,6 +52,7 @@ PARTS: Final[dict[str, Part]] = {
     "seconds": Part(Count, "Age in seconds"),
     "milliseconds": Part(Count, "Time in milliseconds since the epoch"),
     "number": Part(Count, "Position in the backlog, starting at 1"),
+    "subject": Part(str, "Name of a subject of Confluent's API"),
     "version": Part(Count, "Number of a schema version"),
     "coordinator": Part(Count, "Number of a transaction coordinator, the high half of an id"),
     "transaction": Part(Count, "Low half of a transaction's id"),

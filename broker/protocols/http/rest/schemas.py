@@ -1,15 +1,19 @@
-"""Pulsar's routes of the schema registry."""
+"""Pulsar's routes of the schema registry, and those that list and compare schemas."""
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from http import HTTPStatus
 from typing import Final
 
 from pydantic import Field
 
-from broker.protocols.http.rest.models import MapOf, Model
+from broker.protocols.http.rest.models import Count, MapOf, Model
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.schemas.definitions import identity_of, normalized
+from broker.schemas.files import SchemaFile
+from broker.service.administration.schemas import Named
 from magnetar.errors import IncompatibleSchema, ResourceNotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
@@ -18,7 +22,7 @@ SCHEMAS: Final = "/admin/v2/schemas/{tenant}/{namespace}/{topic}"
 
 
 class NewSchema(Model):
-    """A schema. `schema` is its definition, as JSON in a string."""
+    """A schema. `schema` is its definition, as JSON in a string, or the text of a .proto file."""
 
     type: str
     definition: str | None = Field(default="", alias="schema")
@@ -62,12 +66,79 @@ class SchemaDeletion(Model):
     force: bool = False
 
 
+class SubjectQuery(PageQuery):
+    """Selects subjects."""
+
+    tenant: str = ""
+    namespace: str = ""
+
+
+class SchemaSubject(Model):
+    """A topic's history of schemas, or another subject of Confluent's API."""
+
+    namespace: str
+    name: str
+    topic: str
+    type: str
+    versions: int
+    changed_ms: int
+    compatibility: str
+
+
+class SubjectPage(Model):
+    """One page of subjects."""
+
+    subjects: list[SchemaSubject]
+    page: PageInfo
+
+
+class ComparedVersions(Model):
+    """Two versions. By default, `new` is the latest, and `old` the one before it."""
+
+    old: Count | None = None
+    new: Count | None = None
+
+
+class FieldChange(Model):
+    """A field that was added, removed or changed."""
+
+    path: str
+    change: str
+    before: str
+    after: str
+
+
+class SchemaDiff(Model):
+    """The fields that differ, and the lines, each after `-`, `+` or a space."""
+
+    old_version: int
+    new_version: int
+    fields: list[FieldChange]
+    lines: list[str]
+
+
 def _topic(call: Call) -> TopicName:
     return TopicName.parse(call.topic)
 
 
 def _schema(call: Call) -> SchemaInfo:
     return SchemaInfo(call.body.type, call.body.definition or "", call.body.properties or {})
+
+
+async def _of_file(call: Call) -> SchemaInfo:
+    return await call.administration.schema_lists.schema_in(_topic(call), SchemaFile(_schema(call)))
+
+
+async def _subjects(call: Call) -> SubjectPage:
+    query, schemas = call.query, call.administration.schema_lists
+    return SubjectPage(**asdict(await schemas.list(query.tenant, query.namespace, query.request())))
+
+
+async def _diff(call: Call) -> SchemaDiff:
+    subject = call.path.get("subject", "")
+    named = Named.of("" if subject else call.topic, call.namespace, subject)
+    versions = await call.administration.schema_lists.versions(named)
+    return SchemaDiff(**asdict(await versions.diff(call.query.old, call.query.new)))
 
 
 def _stored(one: SchemaVersion) -> StoredSchema:
@@ -90,7 +161,7 @@ async def _list(call: Call) -> StoredSchemas:
 
 
 async def _upload(call: Call) -> SchemaNumber:
-    found = await call.administration.schemas.register(_topic(call), _schema(call))
+    found = await call.administration.schemas.register(_topic(call), await _of_file(call))
     return SchemaNumber(version=found.version)
 
 
@@ -102,7 +173,7 @@ async def _delete(call: Call) -> SchemaNumber:
 async def _check(call: Call) -> Compatibility:
     reason = ""
     try:
-        await call.administration.schemas.check(_topic(call), _schema(call))
+        await call.administration.schemas.check(_topic(call), await _of_file(call))
     except IncompatibleSchema as error:
         reason = str(error)
     policies = await call.broker.resolver.resolve(_topic(call))
@@ -123,6 +194,33 @@ async def _find(call: Call) -> SchemaNumber:
 
 
 ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/subjects",
+        "schemas.find",
+        "List the topics' schemas and Confluent's subjects",
+        _subjects,
+        SubjectPage,
+        query=SubjectQuery,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/subjects/{tenant}/{namespace}/{subject}/diff",
+        "schemas.find",
+        "Compare two versions of a subject, which count from 1",
+        _diff,
+        SchemaDiff,
+        query=ComparedVersions,
+    ),
+    Route(
+        "GET",
+        f"{SCHEMAS}/diff",
+        "schemas.get",
+        "Compare two versions of the schema",
+        _diff,
+        SchemaDiff,
+        query=ComparedVersions,
+    ),
     Route("GET", f"{SCHEMAS}/schema", "schemas.get", "Get the latest schema", _get, StoredSchema),
     Route(
         "GET",

@@ -15,6 +15,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
 - `groups`: Kafka's consumer groups and share groups.
 - `exchanges`, `queues`: exchanges, bindings and queues.
+- `schema_files`: reads the files that `schemas` uploads.
 - `transactions`: the open transactions of all protocols.
 - `topic_report`: prints statistics as text.
 - `cluster`: the brokers and bookies of this cluster.

@@ -188,7 +188,7 @@ async def test_a_bad_parameter_is_never_a_server_error(
 async def test_a_missing_topic_is_not_found_and_not_created(world: World, root: Visitor) -> None:
     topic = await world.topic() + "-missing"
     for name, page in (await every_page(root, **names_of(topic), id="1:0:-1:0", key="k")).items():
-        if "topic" in PAGES[name].scope and name not in ("publish", "policies"):
+        if "topic" in PAGES[name].scope and name not in ("publish", "schema", "policies"):
             assert page.status == 404, (name, page.text)
     form = await root.get("publish", topic=topic)
     assert (await root.submit(form, "publish", payload="a")).status == 404
