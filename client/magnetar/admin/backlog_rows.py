@@ -32,7 +32,7 @@ def backlog_rows(stats: TopicStats) -> list[BacklogRow]:
     rows = [_of_subscription(one, stats.queue) for one in stats.subscriptions]
     oldest = {one.name: one.oldest_backlog_ms for one in stats.holds if one.kind == "group"}
     rows += (
-        BacklogRow(one.name, GROUP, 0, one.backlog_messages, oldest.get(one.name, 0))
+        BacklogRow(one.name, GROUP, len(one.members), one.backlog_messages, oldest.get(one.name, 0))
         for one in stats.groups
     )
     if (mqtt := stats.mqtt) is not None and mqtt.subscriptions:

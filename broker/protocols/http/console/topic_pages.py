@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -26,8 +26,10 @@ from broker.protocols.http.console.page import (
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.backlog_rows import backlog_rows
+from magnetar.admin.connection_values import ClientInfo
 from magnetar.admin.topic_values import ConsumerStats, LedgerSpace, TopicStats
 from magnetar.topic import TopicName
+from metadata.brokers import KAFKA
 from metadata.ledgers import LedgerMetadata, LedgerState
 
 SHORT_PAGE_ROWS: Final = 20
@@ -131,9 +133,7 @@ async def _topic(call: Call) -> Values:
             },
             page_rows=SHORT_PAGE_ROWS,
         ),
-        "consumers": consumer_listing(
-            call, ((each.name, one) for each in stats.subscriptions for one in each.consumers)
-        ),
+        "consumers": consumer_listing(call, _consumers(stats)),
         "producers": await producer_listing(call, stats, SHORT_PAGE_ROWS),
         "partitions": Listing(
             "partitions",
@@ -150,6 +150,16 @@ async def _topic(call: Call) -> Values:
             SHORT_PAGE_ROWS,
         ),
     }
+
+
+def _consumers(stats: TopicStats) -> Iterator[tuple[str, ConsumerStats]]:
+    """Yield the consumers of subscriptions and the members of groups, which have no counts."""
+    yield from ((each.name, one) for each in stats.subscriptions for one in each.consumers)
+    for group in stats.groups:
+        for one in group.members:
+            client = ClientInfo("", one.address, KAFKA, client_id=one.client_id)
+            is_active = bool(one.partitions)
+            yield group.name, ConsumerStats(one.name, 0, 0, 0, 0, is_active, KAFKA, client)
 
 
 def _backlog_of(stats: TopicStats) -> int:

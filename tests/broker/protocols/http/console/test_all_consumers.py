@@ -24,9 +24,9 @@ pytestmark = pytest.mark.extended
 SECRET = f"token:{token_of('root')}"
 
 
-def commit(world: World, namespace: str, topic: str, offsets: dict[str, int]) -> None:
-    for group, offset in offsets.items():
-        settings = {
+def member_of(world: World, namespace: str, group: str) -> kafka.Consumer:
+    return kafka.Consumer(
+        {
             "bootstrap.servers": str(world.nodes[1].kafka_address),
             "security.protocol": "SASL_PLAINTEXT",
             "sasl.mechanism": "PLAIN",
@@ -34,7 +34,12 @@ def commit(world: World, namespace: str, topic: str, offsets: dict[str, int]) ->
             "sasl.password": SECRET,
             "group.id": group,
         }
-        with closing(kafka.Consumer(settings)) as consumer:
+    )
+
+
+def commit(world: World, namespace: str, topic: str, offsets: dict[str, int]) -> None:
+    for group, offset in offsets.items():
+        with closing(member_of(world, namespace, group)) as consumer:
             consumer.commit(offsets=[kafka.TopicPartition(topic, 0, offset)], asynchronous=False)
 
 
@@ -154,6 +159,26 @@ async def test_each_kind_counts_in_every_view_also_while_unloaded(world: World, 
     await eventually(partial(backlog_metrics, world, "backlog_messages"), kinds)
     assert await backlog_metrics(world, "backlog_without_consumers_messages") == kinds
     assert not any(one.broker.registry.get(topic) for one in world.nodes)
+
+
+async def test_the_members_of_a_group_are_consumers_before_their_first_commit(world: World) -> None:
+    namespace = namespace_of(topic := await world.topic())
+    member = member_of(world, namespace, "warehouse")
+    try:
+        member.subscribe(["orders"])
+        async with world.visitor("root") as root:
+
+            async def is_shown() -> bool:
+                await asyncio.to_thread(member.poll, 0.1)
+                return "warehouse kafka – 127.0.0.1" in (await root.get("topic", topic=topic)).text
+
+            await eventually(is_shown, True)
+            assert "warehouse Kafka group 0 – – – 1" in (await root.get("topic", topic=topic)).text
+            assert re.search(
+                r"/orders .* B 1 0$", (await root.get("topics")).text.split(" Show")[0]
+            )
+    finally:
+        await asyncio.to_thread(member.close)
 
 
 async def test_mqtt_traffic_is_what_clients_get(world: World) -> None:
