@@ -224,7 +224,8 @@ TOPIC_METRICS: Final = MetricTable(
             " Kafka consumer group.",
             _GROUP_MEMBERS
             + "{namespace,group}": "Members of a Kafka consumer group or share group,"
-            " at its coordinator. A group without members has no series.",
+            " at its coordinator. Only groups with members have a series, and at most "
+            "`metrics.subscriptions` of them.",
         },
         "By peer": {
             **{name + BY_PEER: one.text for name, one in _PEER.items()},

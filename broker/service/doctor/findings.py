@@ -56,6 +56,7 @@ class Code(StrEnum):
     RATE_LIMITED = auto()
     MESSAGES_FAILING = auto()
     CONSUMERS_SLOW = auto()
+    GROUP_TOPIC_MISSING = auto()
     GROUP_REBALANCING = auto()
     GROUP_LAGS = auto()
     MESSAGES_HELD = auto()

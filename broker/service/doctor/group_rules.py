@@ -1,4 +1,4 @@
-"""Finds why a Kafka consumer group is behind."""
+"""Finds why a Kafka group is behind, or gets no messages."""
 
 from __future__ import annotations
 
@@ -68,6 +68,19 @@ def keeps_rebalancing(namespace: str, group: str, departures: Sequence[Rebalance
         " wait, and uncommitted messages are delivered again",
         remedy,
         magnetar("admin groups describe", group, namespace=namespace),
+        subject=Subject(KIND, namespace, group),
+    )
+
+
+def waits_for_topic(namespace: str, group: str, topic: str) -> Finding:
+    """Return the finding for a group that has no partitions, because its topic does not exist."""
+    return Finding(
+        WARNING,
+        Code.GROUP_TOPIC_MISSING,
+        f"group {group!r} subscribes to the topic {topic!r}, which does not exist in {namespace}",
+        "its members get no messages",
+        "correct the topic or the namespace in its consumers, or create the topic",
+        magnetar("admin topics list", namespace),
         subject=Subject(KIND, namespace, group),
     )
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, NamedTuple, TypeVar
 
 from broker.access.context import require_principal
@@ -16,7 +18,7 @@ from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups, group_backlogs, unloaded_group_backlogs
 from broker.features.groups.records import FORMAT, GroupRecord
 from broker.features.groups.store import GroupStore
-from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView
+from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView, view_of_share
 from broker.service.administration.groups.values import (
     EARLIEST,
     OFFSET,
@@ -38,7 +40,9 @@ from broker.topic.retention.backlog_summary import may_omit_backlogs
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import GroupMemberStats, GroupStats
+from magnetar.errors import InvalidTopicName
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.topic import TopicName
 from metadata.levels import SHARE_GROUPS
 from metadata.share_groups import NO_TOPIC
 from metadata.topics import TopicRecord
@@ -206,7 +210,7 @@ class LocalGroups:
         return {x: counts[x] async for x in _in_turns(counts) if await visibility.sees_topic(x)}
 
     async def findings(self, topic: str, limit: int) -> list[Finding]:
-        """Return a finding for each group that keeps rebalancing, of one topic or of all."""
+        """Find the groups that keep rebalancing or wait for a topic, of one topic or of all."""
         visibility, now_ms = Visibility(self._broker.access), self._broker.clock.wall_ms()
         found: list[Finding] = []
         prefix = topic and topic.removeprefix(PERSISTENT).rpartition("/")[0] + "/"
@@ -220,6 +224,29 @@ class LocalGroups:
                 if is_wanted and await visibility.sees_group(namespace, name):
                     where = f"{namespace.tenant}/{namespace.namespace}"
                     found.append(group_rules.keeps_rebalancing(where, name, departures))
+        for loaded in () if topic else self._loaded():
+            found += await self._without_topics(loaded, visibility, limit - len(found))
+        return found
+
+    async def _without_topics(
+        self, loaded: _Loaded, visibility: Visibility, limit: int
+    ) -> list[Finding]:
+        namespace, shares, found = loaded.namespace, loaded.groups.share_members, list[Finding]()
+        where = f"{namespace.tenant}/{namespace.namespace}"
+        views = chain(
+            ((name, loaded.coordinator.view(name)) for name in loaded.coordinator.active),
+            ((name, view_of_share(shares.group(name))) for name in shares.counts()),
+        )
+        async for name, view in _in_turns(views):
+            is_idle = not any(x.partitions for member in view.members for x in member.assignment)
+            if view.state != STABLE or not is_idle or not view.topics or len(found) >= limit:
+                continue
+            full = f"{PERSISTENT}{where}/{(topic := min(view.topics))}"
+            with suppress(InvalidTopicName):
+                if await self._broker.parts.leaders.exists(TopicName.parse(full)):
+                    continue
+            if await visibility.sees_group(namespace, name) and await visibility.sees_topic(full):
+                found.append(group_rules.waits_for_topic(where, name, topic))
         return found
 
     async def locate(self, topic: str, query: OffsetQuery) -> OffsetPlace:

@@ -400,6 +400,22 @@ async def test_doctor_tells_a_dead_group_from_a_stuck_partition(shop, monkeypatc
 
 
 @extended
+async def test_doctor_names_a_missing_topic_until_it_is_created(shop):
+    member = {raw: ShareMember(raw.call, "m", "workers") for raw in shop.raws}
+    await shop.at_owner(lambda raw: member[raw].heartbeat("ordres"))
+    await shop.join("reading", 0)
+
+    async def problems():
+        return [one.problem for one in await shop.admin.diagnose() if one.subject]
+
+    assert await problems() == [
+        "group 'workers' subscribes to the topic 'ordres', which does not exist in shop/sales"
+    ]
+    await shop.admin.topics.create(f"{SALES}/ordres")
+    await eventually(problems, [])
+
+
+@extended
 async def test_the_commands_and_routes(shop):
     await shop.commit("g", 6, 1)
     where = "g", f"--namespace={SALES}"
