@@ -193,7 +193,7 @@ class MqttStore:
                 self.queued_messages -= len(session.queue) + len(session.deferred)
                 self.deferring.pop(session, None)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
-                if session.history is not None:
+                if session.history is not None and not session.share:
                     self._keep_history(session.opened.client_id, session.history)
 
     def history_of(self, client_id: str) -> History:

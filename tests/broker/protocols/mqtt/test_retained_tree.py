@@ -6,7 +6,10 @@ import random
 
 import pytest
 
+from broker.features.mqtt.events_pb2 import Message
+from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.retained import browser
+from broker.features.mqtt.state.records import Retained
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import InvalidArgument, MessageNotFound, Unauthorized
 from magnetar.mqtt_filters import covers, filter_grant_topic
@@ -104,6 +107,19 @@ async def test_a_deleted_message_stays_deleted(empty_cluster, how):
     with pytest.raises(MessageNotFound):
         await devices.delete_retained("t/3")
     assert len(await all_retained(cluster)) == 19
+
+
+async def test_a_reserved_topic_of_an_older_release_is_deleted(cluster):
+    devices = (await cluster.sdk()).admin.devices
+    await retain(await cluster.client(), ["kept"])
+    journal = cluster.topic.features.get(Mqtt).coordinator._journal
+    journal.change(Retained("$SYS/old", 0, Message(payload=b"x").SerializeToString()))
+    await journal.until_durable()
+
+    await devices.delete_retained("$SYS/old")
+    await cluster.reload("crash")
+
+    assert [one.mqtt_topic for one in await all_nodes(devices)] == ["kept"]
 
 
 async def test_a_caller_needs_the_grants_of_an_mqtt_client(made):

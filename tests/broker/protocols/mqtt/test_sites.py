@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.features.mqtt.feature import Mqtt
+from magnetar.errors import NotSupported
 from tests.broker.peers.sites import eventually, sites, stored
 from tests.broker.peers.test_failover import fail_over, replicate
 from tests.broker.protocols.mqtt.conftest import TOPIC
@@ -17,6 +18,25 @@ async def both():
         await replicate(east)
         await eventually(lambda: west.admin.policies.get(namespace="public/default"))
         yield east, west
+
+
+@pytest.mark.extended
+async def test_a_retained_message_is_deleted_at_the_active_site_and_so_at_both(both):
+    east, west = both
+
+    async def retained(site):
+        return [one.mqtt_topic for one in (await site.admin.devices.list_retained()).nodes]
+
+    async with connected(east.node.mqtt_address, "d") as device:
+        await device.publish("state", b"on", retain=True)
+        await fail_over(east, "west")
+    await eventually(lambda: retained(west), ["state"])
+
+    with pytest.raises(NotSupported, match="west"):
+        await east.admin.devices.delete_retained("state")
+    await west.admin.devices.delete_retained("state")
+
+    await eventually(lambda: retained(east), [])
 
 
 async def test_a_site_on_standby_publishes_no_will(both):

@@ -86,6 +86,8 @@ async def test_a_device_is_found_disconnected_and_ended(all_ports: World, user: 
     await user.sees("lamp/<b>/#")
     assert not await user.browser.run("return document.querySelector('blink')")
 
+    await user.follow("{}:{}".format(*lamp.paho.socket().getsockname()))
+    await user.follow("Open the device")
     await user.press("Disconnect")
     await user.sees("Its will is published.", DIALOG)
     await user.press("Disconnect", DIALOG)
