@@ -325,6 +325,7 @@ class MqttConnection(asyncio.Protocol):
     def _admit(self, client_id: str) -> None:
         entry, (principal, topic, _) = self._entry, self._login
         entry.tenant, entry.client_key = topic.tenant, (principal.role, topic.full, client_id)
+        entry.namespace = f"{topic.tenant}/{topic.namespace}"
         entry.describe_client(client_id=client_id)
         self._broker.connections.admit(entry, principal, topic.tenant)
         self._traffic: TenantUse = principal.traffic(topic.full)

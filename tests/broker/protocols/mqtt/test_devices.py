@@ -73,7 +73,8 @@ async def test_sessions_are_listed_described_and_ended(cluster):
     assert device.will == DeviceWill("wills", 4, 1, False, 600)
     assert (device.connection.protocol_version, device.connection.keep_alive_s) == ("5", 90)
     assert device.summary.address == "{}:{}".format(*lock.writer.get_extra_info("sockname"))
-    assert cluster.nodes[0].broker.connections.get(device.connection.id).client_id == "lock"
+    entry = cluster.nodes[0].broker.connections.get(device.connection.id)
+    assert (entry.namespace, entry.client_id) == ("public/default", "lock")
     assert "has disconnected" in (await admin.devices.get("lamp")).last_disconnect.reason
     assert not await device_findings(admin)
 

@@ -27,7 +27,7 @@ async def test_sessions_appear_in_stats_doctor_console_and_metrics(cluster, publ
     admin, url = (await cluster.sdk()).admin, f"http://{cluster.nodes[0].admin_address}"
 
     stats = (await admin.topics.stats("mqtt")).mqtt
-    assert stats == MqttStats(1, 2, 2, 2, 1, stats.retained_bytes, "<late>", 2)
+    assert stats == MqttStats(1, 2, 2, 2, 1, stats.retained_bytes, "<late>", 2, "", 0, 2)
     assert "'<late>' of mqtt is 2 messages behind" in str(await admin.diagnose("mqtt"))
     assert "MQTT session '<late>' needs the messages from 0 on" in str(
         await admin.topics.why_space("mqtt")
