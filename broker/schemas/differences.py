@@ -18,7 +18,10 @@ GAP: Final = "@@"
 
 def changed_fields(old: SchemaInfo, new: SchemaInfo) -> Iterator[FieldChange]:
     """Yield the added and changed fields in their new order, and then the removed ones."""
-    before, after = fields_of(old), fields_of(new)
+    before, after = (
+        {_encodable(path): _encodable(text) for path, text in fields_of(one).items()}
+        for one in (old, new)
+    )
     if old.type != new.type:
         before[WHOLE], after[WHOLE] = old.type, new.type
     for path, description in after.items():
@@ -31,7 +34,7 @@ def changed_fields(old: SchemaInfo, new: SchemaInfo) -> Iterator[FieldChange]:
 
 def changed_lines(old: str, new: str) -> Iterator[str]:
     """Yield the changed lines after `-` or `+`, some around them after a space, and `GAP`."""
-    lines = [*_marked(old.splitlines(), new.splitlines())]
+    lines = [*_marked(_encodable(old).splitlines(), _encodable(new).splitlines())]
     shown = {
         near
         for number, line in enumerate(lines)
@@ -43,6 +46,11 @@ def changed_lines(old: str, new: str) -> Iterator[str]:
             yield line
         elif number == 0 or number - 1 in shown:
             yield GAP
+
+
+def _encodable(text: str) -> str:
+    """Escape the lone surrogates that JSON can have, and a response cannot."""
+    return text.encode(errors="backslashreplace").decode()
 
 
 def _marked(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from broker.schemas.confluent import protobuf_files
 from broker.schemas.confluent.proto_printer import proto_text
-from broker.schemas.definitions import PRIMITIVE_TYPES, invalid, normalized
+from broker.schemas.definitions import MAX_SCHEMA_BYTES, PRIMITIVE_TYPES, invalid, normalized
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from magnetar.schema_info import PROTO_TEXT, SchemaInfo
@@ -111,6 +111,11 @@ def _type_of(document: Any, given: str) -> str:
 
 
 def _of_proto(file: SchemaFile, latest: SchemaInfo | None) -> SchemaInfo:
+    if (size := sum(map(len, file.imports.values()))) > MAX_SCHEMA_BYTES:
+        raise InvalidArgument(
+            f"the imported files are too large: {size:,} characters, the limit is"
+            f" {MAX_SCHEMA_BYTES:,}"
+        )
     text = file.schema.definition.replace("\r\n", "\n").replace("\r", "\n")
     schema = SchemaInfo(_PROTOBUF, "", {**file.schema.properties, PROTO_TEXT: text})
     try:

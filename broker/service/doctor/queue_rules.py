@@ -241,5 +241,5 @@ def _as_queue(found: Finding, namespace: str, queue: Queue) -> Finding:
         found = replace(found, remedy=remedy, command=_command("purge", namespace, queue))
     elif found.code in _BACKLOG_EFFECTS:
         found = replace(found, command=_command("get", namespace, queue))
-    subject = Subject(QUEUE, namespace, queue.name)
+    subject = found.subject or Subject(QUEUE, namespace, queue.name)
     return replace(found, problem=problem, subscription="", subject=subject)

@@ -185,7 +185,7 @@ def of_half_message(topic: str, oldest: Undecided, now_ms: int) -> Finding:
 
 
 def without_effects(findings: Sequence[Finding], of_features: Iterable[Finding]) -> list[Finding]:
-    """Drop the repeats from other partitions, and the findings that `of_pending` explains.
+    """Drop the repeats from other partitions, and the findings that a transaction explains.
 
     `of_features` are those of `findings` that do not follow from the statistics of topics.
     """
@@ -204,9 +204,18 @@ def without_effects(findings: Sequence[Finding], of_features: Iterable[Finding])
         for one in findings
         if one.code != Code.TRANSACTION_OPEN
         and not (one.code in _BLAME and (one.topic, _consumer_of(one)) in pending)
+        and not any(_is_named_by(cause, one) for cause in causes.values())
     )
     return [*causes.values(), *others]
 
 
 def _consumer_of(finding: Finding) -> str:
     return finding.subscription or (finding.subject.name if finding.subject else "")
+
+
+def _is_named_by(cause: Finding, finding: Finding) -> bool:
+    """Return whether a finding calls a device slow that a transaction holds back."""
+    if finding.code != Code.CONSUMERS_SLOW or finding.subject is None:
+        return False
+    named = _named(MQTT_SESSION.code, finding.subject.name)
+    return cause.topic == finding.topic and named in cause.effect

@@ -77,6 +77,7 @@ def test_what_looks_like_a_comment_in_a_string_is_kept():
         ("// a\n{\n  1\n}", "", {}, "line 3"),
         ("protocol Shop {}", "", {}, "convert Avro IDL"),
         (json.dumps(OBJECT), "avro", {}, "use JSON_SCHEMA"),
+        (PROTO, "", {"imports": {"a.proto": " " * 300_000}}, "imported files are too large"),
         ("", "avro", {}, "is empty"),
     ],
 )
@@ -151,4 +152,5 @@ def test_lines_are_compared_with_their_context_and_within_a_limit():
 
     assert [*changed_lines(old, old.replace("f", "F"))] == expected
     assert [*changed_lines(old, old)] == []
+    assert [*changed_lines("", "\ud800")] == ["+\\ud800"]
     assert len([*changed_lines(long, f"a\n{long}\nz")]) == 2 * MAX_COMPARED_LINES + 2

@@ -7,7 +7,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import text_of
+from magnetar.runtime.small_files import decoded
 
 MAX_FILE_BYTES: Final = 1 << 20
 MAX_IMPORTS: Final = 100
@@ -18,9 +18,16 @@ _IMPORT: Final = re.compile(
 
 def read_schema(file: Path) -> str:
     """Return a file's text. Raises InvalidArgument."""
-    if file.is_file() and file.stat().st_size > MAX_FILE_BYTES:
-        raise InvalidArgument(f"{file} is too large for a schema definition")
-    return text_of(file)
+    try:
+        with file.open("rb") as opened:
+            content = opened.read(MAX_FILE_BYTES + 1)
+        if len(content) > MAX_FILE_BYTES:
+            raise InvalidArgument(f"{file} is too large for a schema definition")
+        return decoded(content)
+    except OSError as error:
+        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from error
+    except UnicodeDecodeError:
+        raise InvalidArgument(f"cannot read {file}: unknown encoding; save it as UTF-8") from None
 
 
 def read_imports(file: Path, text: str) -> dict[str, str]:

@@ -31,6 +31,7 @@ from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of
+from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.pulsar.test_transactions import Transaction as PulsarTransaction
 from tests.broker.protocols.rocketmq import raw as rocketmq
@@ -174,6 +175,45 @@ async def test_the_command_of_doctor_releases_acknowledgements(
         await world.client.admin.transactions.abort(
             finding.subject.name, namespace=finding.subject.namespace
         )
+
+
+async def test_doctor_blames_no_group_queue_or_device_that_waits(
+    all_ports: World, pass_time, monkeypatch
+) -> None:
+    world, admin = all_ports, all_ports.client.admin
+    monkeypatch.setattr("broker.service.doctor.hold_rules.MQTT_BACKLOG_MESSAGES", 1)
+    topic = await world.topic(partitions=2)
+    await admin.subscriptions.delete(topic, "billing")
+    await admin.policies.set({"retention_minutes": 60}, topic=topic)
+    await world.publish(f"{topic}-partition-0", "before")
+    await admin.queues.create("jobs")
+    queue = (await admin.queues.get("jobs")).queue.topic
+    options = {
+        "group.id": "etl",
+        "isolation.level": "read_committed",
+        "auto.offset.reset": "earliest",
+    }
+    member = Consumer(kafka_login(world, topic) | options)
+    member.subscribe(["orders"])
+    login = {"user": "x", "password": f"token:{token_of('root')}"}
+
+    async with mqtt.connected(world.nodes[0].mqtt_address, "lamp", **login) as lamp:
+        await lamp.subscribe("#")
+        await sdk_transaction(world.client, f"{topic}-partition-0", queue, "mqtt")
+        first = await asyncio.to_thread(member.poll, 60)
+        await asyncio.to_thread(member.commit, first, asynchronous=False)
+        pass_time()
+
+        async def effects() -> list[str]:
+            found = await admin.diagnose()
+            assert {x.subject.kind for x in found if x.code == "transaction_open"} == {
+                "transactions"
+            }
+            return sorted(one.effect for one in found if one.severity != "note")
+
+        held = ("MQTT session 'lamp'", "consumer group 'etl'", "its queue")
+        await eventually(effects, [f"it holds back 1 message from {one}" for one in held])
+    await asyncio.to_thread(member.close)
 
 
 async def test_a_committed_transaction_is_refused_with_its_outcome(all_ports: World) -> None:
