@@ -22,6 +22,7 @@ from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 10.0
 """Each provider's failures are logged at most once in this many seconds."""
+NO_CREDENTIALS: Final = "authentication is required"
 
 _log = logging.getLogger(__name__)
 
@@ -191,7 +192,7 @@ class Authenticator:
         if credentials.password or credentials.token:
             return Unauthorized(f"these credentials are unknown; this cluster accepts {accepted}")
         return Unauthorized(
-            f"authentication is required; this cluster accepts {accepted}: give the client"
+            f"{NO_CREDENTIALS}; this cluster accepts {accepted}: give the client"
             " authentication=..., or set a variable such as MAGNETAR_TOKEN or MAGNETAR_TOKEN_FILE;"
             " without the SDK, send the header `Authorization: Bearer TOKEN`"
         )

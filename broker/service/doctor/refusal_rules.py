@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from broker.access.authenticator import NO_CREDENTIALS
 from broker.access.providers import WRONG_PASSWORD
 from broker.access.refusals import LIMIT, NAMESPACE, PERMISSION, UNKNOWN_USER
 from broker.service.doctor.findings import WARNING, Code, counted, magnetar
@@ -25,6 +26,13 @@ _CLIENTS: Final = {
     ROCKETMQ: "RocketMQ",
 }
 _LOGIN_NAMES: Final = {KAFKA: "TENANT/NAMESPACE/NAME", MQTT: "TENANT/NAMESPACE/NAME"}
+_LOGINS: Final = {
+    PULSAR: "give the client an authentication by token, password or certificate",
+    KAFKA: "set the client's security.protocol to SASL_SSL or SASL_PLAINTEXT, with a user",
+    AMQP: "give the client a user name and a password",
+    MQTT: "give the client a user name and a password",
+    ROCKETMQ: "give the client an access key and its secret key",
+}
 
 
 def of_refusals(refusals: Iterable[Refusal]) -> Iterator[Finding]:
@@ -97,6 +105,8 @@ def _advice(one: Refusal) -> tuple[str, str, str]:
             "delete the ACL" if is_denial else "grant the permission if the user should have it"
         )
         return problem, f"{remedy}, or correct the client's settings", one.command
+    if problem == NO_CREDENTIALS:
+        return "it sends no credentials", _LOGINS.get(one.protocol, remedy), ""
     if one.cause == NAMESPACE:
         remedy = "correct the namespace or virtual host in the client's settings, or create it"
     elif not one.cause:

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from typer.testing import CliRunner
 
+from broker.access.authenticator import NO_CREDENTIALS
 from broker.access.refusals import LOGIN
 from broker.access.rules import Resource
 from broker.api.requests import Principal
@@ -256,3 +257,13 @@ def test_refusals_of_one_cause_are_one_finding_and_those_of_release_0_3_are_kept
     assert first.problem.endswith("10.0.0.2 and 2 more hosts is refused: no")
     assert first.command == "magnetar admin access refused"
     assert last.problem == "clients are refused for 1 more reason"
+
+
+def test_a_client_without_credentials_gets_the_remedy_of_its_protocol():
+    reason = f"{NO_CREDENTIALS}; set MAGNETAR_TOKEN"
+    one = Refusal("", "h", LOGIN, "the cluster", reason, 3, 1, "b1", "kafka", cause="credentials")
+
+    (found,) = of_refusals([one])
+
+    assert found.problem == "the Kafka client at h is refused: it sends no credentials"
+    assert "security.protocol" in found.remedy

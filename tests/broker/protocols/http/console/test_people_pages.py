@@ -189,7 +189,7 @@ async def test_a_refused_user_is_explained_granted_changed_and_deleted(
     await eventually(is_refused(login), True)
 
     await user.follow(tenant, "//main")
-    await user.sees("max_users 1 1 reached")
+    await user.sees("reached", "//*[@id='limits']//tr[contains(., 'max_users')]")
     await user.follow("users", "//main")
     await user.follow(f"{tenant}/ann")
     await user.press("Delete user")
