@@ -71,7 +71,6 @@ class Refusals:
     ) -> None:
         """Record a refusal. `question` is for a request that `resource` does not describe."""
         (tenant, name), client = principal.claimed, principal.client
-        commands = error.commands if isinstance(error, NotPermitted) else ()
         new = Refusal(
             printable(principal.role),
             principal.host,
@@ -84,7 +83,7 @@ class Refusals:
             tenant=printable(principal.tenant or tenant or resource.tenant),
             user=printable(principal.role or name),
             cause=_cause_of(error),
-            command=next((one for one in commands if len(one) <= MAX_COMMAND_CHARACTERS), ""),
+            command=command_of(error),
             question=question,
             enforced=enforced,
         )
@@ -127,6 +126,12 @@ class Refusals:
     def requests(self) -> tuple[RefusedRequest, ...]:
         """Return the refused requests, oldest first."""
         return tuple(self._latest.values())
+
+
+def command_of(error: MagnetarError) -> str:
+    """Return the first command that leads to a missing permission, or "" if there is none."""
+    commands = error.commands if isinstance(error, NotPermitted) else ()
+    return next((one for one in commands if len(one) <= MAX_COMMAND_CHARACTERS), "")
 
 
 def claim_of(credentials: Credentials | None, tenant: str) -> tuple[str, str]:

@@ -45,3 +45,16 @@ async def test_what_the_older_broker_would_ignore_is_refused(new_url):
 
         assert await client.admin.acls.list("public/default") == ()
         assert await client.admin.users.list(tenant="public") == ()
+
+
+async def test_the_older_broker_is_named_among_connections_and_still_lists_refusals(new_url):
+    async with Client(new_url) as client:
+        found = await client.admin.connections.list(search="any", sort="-in")
+
+        (reason,) = found.unanswered.values()
+        assert "release 0.3" in reason
+        assert await client.admin.access.refusals(tenant="public") == ()
+        for number in range(8):  # some get the older owner
+            async with await client.create_producer(f"mixed-{number}", "named"):
+                (producer,) = (await client.admin.topics.stats(f"mixed-{number}")).producers
+                assert producer.name == "named"

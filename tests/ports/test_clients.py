@@ -13,6 +13,7 @@ import pytest
 from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationToken
 from magnetar.admin.access_values import AccessQuestion
+from magnetar.mqtt_filters import filter_grant_topic
 from metadata.brokers import AMQP, GRPC, HTTP, KAFKA, MQTT, ROCKETMQ
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.protocols.pulsar.cluster import running_cluster
@@ -237,3 +238,36 @@ def test_explanations_agree_with_what_clients_may_do(on_ports):
         case.soon_refused(case.consumes)
 
     on_ports(check)
+
+
+def test_the_command_for_an_mqtt_topic_keeps_the_other_action(on_ports):
+    def check(case: Case, boss) -> None:
+        topic = filter_grant_topic("key", case.full())
+        case.admin.permissions.grant(role_of(case), ["consume"], topic=topic)
+        keep_trying(case, case.login)
+
+        (found,) = findings(boss)
+        assert "may not produce on the MQTT topic 'key'" in found.problem
+        run_command(case, found.command, f"boss-{case.tenant}")
+
+        case.soon_allowed(case.publishes)
+        assert findings(boss) == []
+        (held,) = boss.permissions.list(namespace=case.namespace)
+        assert held.actions == BOTH
+
+    on_ports(check, [MQTT])
+
+
+def test_a_missing_permission_on_a_group_is_named(on_ports):
+    def check(case: Case, boss) -> None:
+        case.grant("consume", topic=TOPIC)
+        denied(case.consumes)
+
+        (found,) = findings(boss)
+        assert f"'{GROUP}'" in found.problem
+        question = boss.access.refusals(tenant=case.tenant)[0].question
+        assert (question.action, question.name) == ("join-group", GROUP)
+        run_command(case, found.command, f"boss-{case.tenant}")
+        case.soon_allowed(case.consumes)
+
+    on_ports(check, [KAFKA])

@@ -177,15 +177,17 @@ class MqttRequests:
         decision = await access.decide(principal, operation, whole)
         if not isinstance(decision, Unauthorized):
             return decision
+        has_other_action = False
         async for found, resource in self._own_filters(principal, topic, client_id):
             if covers(found, name):
+                has_other_action |= split_grant_topic(resource.topic)[1] == name
                 by_filter = await access.decide(principal, operation, resource)
                 if not isinstance(by_filter, Unauthorized):
                     return by_filter
         is_missing_grant = isinstance(decision, NotPermitted) and decision.commands
         if not is_missing_grant or await access.is_denied(principal, operation, whole):
             return decision
-        return _not_granted(principal, operation, topic, name)
+        return _not_granted(principal, operation, topic, name, has_other_action)
 
     def refusal(
         self, principal: Principal, operation: str, topic: TopicName, name: str, client_id: str
@@ -239,12 +241,16 @@ def _question(operation: str, topic: TopicName, name: str, client_id: str) -> Ac
     )
 
 
-def _not_granted(principal: Principal, operation: str, topic: TopicName, name: str) -> NotPermitted:
+def _not_granted(
+    principal: Principal, operation: str, topic: TopicName, name: str, grants_both: bool = False
+) -> NotPermitted:
+    """A grant replaces the one on the same filter, so `grants_both` keeps the other action."""
     action = operation.removeprefix("topics.")
+    actions = "produce,consume" if grants_both else action
     return NotPermitted.with_remedy(
         f"role {principal.role!r} may not {action} on the MQTT topic {name[:200]!r}",
         _REMEDY,
-        f"{_GRANT} {quote(principal.role)} {action} --topic {quote(topic.full)} --mqtt-filter"
+        f"{_GRANT} {quote(principal.role)} {actions} --topic {quote(topic.full)} --mqtt-filter"
         f" {quote(name)}",
     )
 

@@ -15,8 +15,10 @@ from broker.access.refusals import (
     PERMISSION,
     UNKNOWN_USER,
     RefusedRequest,
+    command_of,
 )
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
+from broker.api.requests import NotPermitted
 from broker.service.administration.access_questions import question_of
 from broker.service.administration.explanation import decide_question
 from broker.service.broker import Broker
@@ -64,8 +66,8 @@ async def current_refusals(broker: Broker, topic: str) -> tuple[Refusal, ...]:
             continue
         if (tenant := refusal.tenant) not in visible:
             visible[tenant] = await broker.access.allows(principal, LIST_REFUSALS, Resource(tenant))
-        if visible[tenant] and not await _is_granted(broker, request):
-            found.append(await described(broker, request))
+        if visible[tenant] and (current := await _decided_again(broker, request)) is not None:
+            found.append(await described(broker, replace(request, refusal=current)))
         if len(found) >= MAX_SYMPTOMS:
             break
     logins = await _latest_logins(broker) if any(map(_is_at_login, found)) else {}
@@ -95,19 +97,22 @@ def is_visit(refusal: Refusal) -> bool:
     return is_anonymous and refusal.operation == LOGIN
 
 
-async def _is_granted(broker: Broker, request: RefusedRequest) -> bool:
-    """Return whether a permission that was missing has been granted since."""
+async def _decided_again(broker: Broker, request: RefusedRequest) -> Refusal | None:
+    """Return the refusal with a command for the present grants, or None if they allow it now."""
     refusal, principal = request.refusal, request.principal
     if refusal.cause != PERMISSION:
-        return False
+        return refusal
     try:
-        if refusal.question is not None:
-            decisions = await decide_question(broker, principal, refusal.question)
-            return not any(isinstance(one, Unauthorized) for _, one in decisions)
-        decision = await broker.access.decide(principal, refusal.operation, request.resource)
+        if refusal.question is None:
+            found = [await broker.access.decide(principal, refusal.operation, request.resource)]
+        else:
+            found = [one for _, one in await decide_question(broker, principal, refusal.question)]
     except MagnetarError:
-        return False
-    return not isinstance(decision, Unauthorized)
+        return refusal
+    error = next((one for one in found if isinstance(one, Unauthorized)), None)
+    if isinstance(error, NotPermitted) and refusal.command and not _is_at_login(refusal):
+        return replace(refusal, command=command_of(error))
+    return None if error is None else refusal
 
 
 async def _latest_logins(broker: Broker) -> dict[tuple[str, str, str], int]:
