@@ -427,7 +427,8 @@ class GroupMemberStats:
     Attributes:
         name: The id that the group knows it by.
         client_id: Its `client.id`.
-        address: The host that it has connected from.
+        address: The host that it has connected from. Empty unless the caller administers the
+            tenant.
         partitions: Its partitions of the topic. A topic without partitions counts as partition 0.
     """
 

@@ -19,6 +19,7 @@ from broker.features.groups.feature import Groups, group_backlogs, unloaded_grou
 from broker.features.groups.records import FORMAT, GroupRecord
 from broker.features.groups.store import GroupStore
 from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView, view_of_share
+from broker.service.administration.client_privacy import may_see_clients
 from broker.service.administration.groups.values import (
     EARLIEST,
     OFFSET,
@@ -180,6 +181,8 @@ class LocalGroups:
         for coordinator_topic, _, _, coordinator in self._loaded():
             if (by_name := wanted.get(coordinator_topic.rpartition("/")[0])) is None:
                 continue
+            tenant = coordinator_topic.split("/")[2]
+            shows_hosts = await may_see_clients(self._broker.access, tenant)
             async for name in _in_turns(coordinator.names):
                 view, commits = coordinator.view(name), coordinator.commits(name)
                 for topic in (view.topics | {*map(topic_of_partition, commits)}) & by_name.keys():
@@ -190,7 +193,7 @@ class LocalGroups:
                         GroupStats(
                             name,
                             state=view.state,
-                            members=_members_in(view, topic),
+                            members=_members_in(view, topic, shows_hosts),
                             committed_ms=max(times_ms, default=0),
                             rebalances=repeated_departures(
                                 coordinator.activity.rebalances(name), now_ms
@@ -344,9 +347,14 @@ def _loaded_lags(topic: Topic, with_subscriptions: bool) -> PartitionLags:
     )
 
 
-def _members_in(view: GroupView, topic: str) -> tuple[GroupMemberStats, ...]:
+def _members_in(view: GroupView, topic: str, shows_hosts: bool) -> tuple[GroupMemberStats, ...]:
     return tuple(
-        GroupMemberStats(member.member_id, member.client_id, member.address, one.partitions)
+        GroupMemberStats(
+            member.member_id,
+            member.client_id,
+            member.address if shows_hosts else "",
+            one.partitions,
+        )
         for member in view.members
         for one in member.assignment
         if one.topic == topic
