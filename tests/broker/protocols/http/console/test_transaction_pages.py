@@ -133,7 +133,7 @@ async def test_doctor_leads_to_a_kafka_transaction_and_its_abort_frees_the_consu
     await user.follow("Transactions")
     await user.sees(HOSTILE)
     assert tenant_of(foreign) not in await user.browser.text()
-    assert await user.browser.run("return document.querySelectorAll('tbody tr, td b').length") == 1
+    assert await user.browser.run("return document.querySelectorAll('tbody tr, b b').length") == 1
     await user.press("Abort")
     await user.sees("the producer is fenced", DIALOG)
     await user.press("Abort transaction", DIALOG)
