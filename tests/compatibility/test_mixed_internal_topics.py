@@ -12,6 +12,7 @@ from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
+from magnetar.errors import NotSupported
 from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
@@ -72,3 +73,34 @@ async def test_both_releases_copy_commits_and_the_namespace_is_deleted(brokers):
         assert len(copied) == len(GROUPS) and len(owners - {""}) == 2
         await new.admin.topics.delete("t", force=True)
         await new.admin.namespaces.delete("public/default")
+
+
+async def test_groups_at_the_old_broker_are_reported_as_missing(brokers):
+    (_, old_kafka), (new_url, new_kafka) = brokers
+    async with (
+        Client(new_url) as new,
+        connected(old_kafka) as at_old,
+        connected(new_kafka) as at_new,
+    ):
+        await new.admin.topics.create("t")
+        coordinators = {}
+
+        async def commit(group: str) -> bool:
+            for raw in (at_old, at_new):
+                if not await raw.commit(group, "t", 0):
+                    coordinators[group] = raw
+            return group in coordinators
+
+        async def states() -> dict[str, str]:
+            return {one.name: one.state for one in (await new.admin.topics.stats("t")).groups}
+
+        for group in GROUPS:
+            await eventually(partial(commit, group))
+        own = {group for group in GROUPS if coordinators[group] is at_new}
+        await eventually(states, {group: "empty" * (group in own) for group in GROUPS})
+
+        listed = await new.admin.groups.list()
+        assert {one.name for one in listed.groups} == own
+        assert ["0.3" in reason for reason in listed.page.unanswered.values()] == [True]
+        with pytest.raises(NotSupported, match="upgrade it"):
+            await new.admin.groups.delete(min({*GROUPS} - own))

@@ -76,8 +76,8 @@ class Groups:
             value: The time in milliseconds since the epoch, the offset, or the number to add to
                 the current offset.
             namespace: The group's namespace, as tenant/namespace.
-            topic: Only this topic, by its name in the namespace. Default: all topics in which the
-                group has offsets.
+            topic: Only this topic of the namespace. Default: all topics in which the group has
+                offsets.
             partition: Only this partition of `topic`.
 
         Raises:

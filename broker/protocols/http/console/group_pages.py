@@ -48,7 +48,7 @@ async def _details(call: Call) -> GroupDetails:
 async def _groups(call: Call) -> Values:
     async def fetch(page: PageRequest) -> tuple[Sequence[GroupSummary], PageInfo]:
         listing = call.administration.group_listing
-        found = await listing.list(call.resource.tenant, call.namespace, page)
+        found = await listing.list(call.text("tenant"), call.text("namespace"), page)
         return found.groups, found.page
 
     return {"groups": await Listing.fetched("groups", fetch, call.query, COLUMNS, "-lag")}
@@ -171,7 +171,7 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("groups", "groups.list", _groups, ("tenant", "namespace"), is_scope_optional=True),
+    Page("groups", "groups.list", _groups),
     Page("group", "groups.describe", _group, NAMESPACE, is_group=True),
     Page("group-reset", "groups.reset", _preview, NAMESPACE, is_group=True),
 )

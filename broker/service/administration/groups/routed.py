@@ -17,7 +17,7 @@ from broker.features.groups.coordinator import MAX_NAME_BYTES, Coordinator, has_
 from broker.features.groups.feature import Groups
 from broker.features.groups.share_members import ShareMembers
 from broker.features.groups.views import EMPTY, GroupView, view_of_share
-from broker.service.administration.groups.local import topic_of_partition
+from broker.service.administration.groups.local import PERSISTENT, topic_of_partition
 from broker.service.administration.groups.shares import ShareAdministration
 from broker.service.administration.groups.values import (
     OFFSET,
@@ -75,12 +75,13 @@ class _Group:
 
     def topic(self, local: str) -> TopicName:
         """Return the name of a topic in the group's namespace. Raises InvalidTopicName."""
-        name = TopicName.parse(f"{self.namespace.tenant}/{self.namespace.namespace}/{local}")
-        if name.partition >= 0 or name.local != local or stores_state(name):
-            raise InvalidTopicName(
-                f"invalid topic {quoted(local)}; give its name within the namespace"
-            )
-        return name
+        with suppress(InvalidTopicName):
+            name = TopicName.parse(f"{self.namespace.tenant}/{self.namespace.namespace}/{local}")
+            if name.partition < 0 and name.local == local and not stores_state(name):
+                return name
+        raise InvalidTopicName(
+            f"invalid topic {quoted(local)}; name a whole topic of the group's {self.namespace}"
+        )
 
     def check_empty(self) -> None:
         if (view := self.view()).state != EMPTY:
@@ -118,6 +119,8 @@ class RoutedGroups:
         self, namespace: str, group: str, target: ResetTarget, only_here: bool = False
     ) -> OffsetReset:
         """Return what a reset would change. Raises ResourceInUse if the group has members."""
+        local = target.topic.removeprefix(PERSISTENT).removeprefix(f"{namespace}/")
+        target = replace(target, topic=local or target.topic)
         return await self._at_coordinator(
             namespace,
             group,

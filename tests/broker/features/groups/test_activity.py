@@ -21,7 +21,9 @@ from broker.features.groups.assigned_group import AssignedGroup
 from broker.features.groups.group import Group
 from broker.features.groups.records import GroupStored
 from broker.service.doctor.group_rules import keeps_rebalancing
+from broker.service.doctor.hold_rules import of_holds
 from broker.settings import GroupLimits
+from magnetar.admin.topic_values import GroupMemberStats, GroupStats, HoldStats, TopicStats
 
 LIMITS = GroupLimits(initial_rebalance_delay_s=0)
 
@@ -133,3 +135,12 @@ def test_deployments_and_one_outage_are_no_repeated_rebalances():
         for name in names:
             log.add(cause, str(name))
     assert not log.repeated()
+
+
+@pytest.mark.parametrize(("lag", "codes"), [(5, []), (6, ["group_lags"])])
+def test_a_group_is_not_blamed_for_what_a_transaction_holds_back(lag, codes):
+    holds = HoldStats("group", "g", lag, 1), HoldStats("transaction", "open", 5, 1)
+    group = GroupStats("g", lag, "stable", (GroupMemberStats("m", partitions=(0,)),))
+    stats = TopicStats("persistent://a/b/t", groups=(group,), holds=holds)
+
+    assert [one.code for one in of_holds(stats, 100_000)] == codes

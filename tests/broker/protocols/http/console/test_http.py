@@ -56,7 +56,11 @@ def names_of(topic: str, subscription: str = "billing") -> dict[str, str]:
 
 
 async def every_page(visitor: Visitor, **query: str) -> dict[str, Shown]:
-    return {name: await visitor.get(name, **query) for name in PAGES}
+    of_group = {**query, "name": query.get("subscription", ""), "to": "latest"}
+    return {
+        name: await visitor.get(name, **of_group if page.is_group else query)
+        for name, page in PAGES.items()
+    }
 
 
 # --- pages
@@ -66,6 +70,7 @@ async def test_every_page_is_small_and_has_a_strict_policy(world: World, root: V
     topic = await world.topic(partitions=2)
     (message_id,) = await world.publish(topic, "now")
     await world.publish(topic, "later", deliver_after=3_600)
+    await world.group(topic)
     assets = [await root.get(name) for name in STATIC]
     assert {one.status for one in assets} == {200}
 
@@ -138,6 +143,7 @@ async def test_a_list_is_filtered_sorted_and_paged(world: World, root: Visitor) 
 async def test_markup_and_control_characters_show_as_text(world: World, root: Visitor) -> None:
     topic = await world.topic()
     await world.client.admin.permissions.grant("<blink>", ["consume"], topic=topic)
+    await world.group(topic, "<blink>")
     letters = await world.fail(topic, MARKUP)
     async with (
         await world.client.subscribe(topic, "<blink>", consumer_name="<blink>"),
@@ -198,7 +204,8 @@ async def test_a_missing_topic_is_not_found_and_not_created(world: World, root: 
 async def test_the_pages_of_a_topic_in_memory_load_or_say_why_not(
     world: World, root: Visitor
 ) -> None:
-    topic = "non-" + await world.topic()
+    await world.group(stored := await world.topic())
+    topic = "non-" + stored
     async with await world.client.subscribe(topic, "billing") as consumer:
         for name, page in (await every_page(root, **names_of(topic), key="k")).items():
             assert page.status == 200 or "non-persistent" in page.text, (name, page.text)

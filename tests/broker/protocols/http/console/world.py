@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from html import unescape
 from html.parser import HTMLParser
@@ -17,13 +17,18 @@ from yarl import URL
 
 from bookie.node import BookieNode
 from bookie.settings import BookieSettings
+from broker.access.rules import Resource
+from broker.api.requests import SYSTEM
+from broker.features.groups.api import Caller, Commit
 from broker.node import BrokerNode
 from broker.protocols.http.console.page import url
 from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
+from magnetar.errors import NotOwner
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tcp import TcpNetwork
+from magnetar.topic import TopicName
 from magnetar.users import hash_of
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
@@ -134,6 +139,16 @@ class World:
         topic = (await admin.topics.create(f"{tenant}/sales/{name}", partitions)).name
         await admin.subscriptions.create(topic, "billing")
         return topic
+
+    async def group(self, topic: str, name: str = "billing") -> None:
+        """Create a Kafka group at the start of a topic, without needing the Kafka port."""
+        namespace = Resource.named(namespace=namespace_of(topic))
+        for requests in (node.broker.by_offset for node in self.nodes):
+            with suppress(NotOwner):
+                found = await requests.describe(SYSTEM, TopicName.parse(topic))
+                commit = Commit(found.partition(0).local, found.created_ms, 0)
+                coordinator = await requests.coordinator(SYSTEM, namespace, name)
+                await coordinator.commit(name, Caller(), [commit])
 
     async def publish(self, topic: str, *texts: str, **options: object) -> list[str]:
         async with await self.client.create_producer(topic) as producer:
