@@ -26,7 +26,7 @@ from broker.protocols.amqp.methods import (
     decode_content_header,
     decode_method,
 )
-from broker.service.administration.exchanges import routing_resource
+from broker.service.administration.queues.exchanges import routing_resource
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
 

@@ -22,27 +22,18 @@ Modules, in reading order:
 - `stats`, `merging`: statistics, and their sums over partitions
 - `stored_messages`: reads messages without consuming them
 - `search`: finds messages by key, content or expression
-- `routed_trace`, `local_trace`: report the state of one message
-- `local_feature_trace`, `exchange_trace`: add its groups, MQTT sessions and other queues
+- `trace`: reports the state of one message
 - `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `groups`: Kafka's consumer groups and share groups
-- `exchanges`: exchanges, queues and bindings, through `broker.features.queues.requests`
-- `queue_view`: the figures of queues and their consumers, from all brokers
-- `queue_lists`, `local_queues`: lists of queues and unroutable messages, and each broker's part
-- `topologies`: reads exchanges, queues and bindings without loading a topic
+- `queues`: exchanges, queues and bindings
 - `definitions`: imports and exports RabbitMQ's definitions
-- `access`: revokes tokens, and lists refused requests
-- `roles`: stored users and other roles, with their permissions
-- `access_questions`, `explanation`: why a user may or may not do something
-- `refused_clients`: the refusals that `magnetar doctor` reports
-- `connections`: lists and closes the connections of clients
-- `devices`, `local_devices`: MQTT sessions and retained messages, and the owner's part in that
+- `devices`: MQTT sessions and retained messages
+- `transactions`: open transactions and half messages
+- `clients`: connections, refusals, and the permissions of users
 - `schemas`: lists the schemas of all namespaces, and shows and compares their versions
-- `transactions`, `local_transactions`: list the open transactions, and abort one
-- `client_privacy`: hides users and addresses in statistics
 - `other_brokers`: asks all other brokers through the SDK
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages

@@ -13,7 +13,7 @@ from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.local_inspection import MAX_SUSPECTS
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
-from broker.service.administration.queue_lists import QueueLists, sum_of_unroutable
+from broker.service.administration.queues.lists import QueueLists, sum_of_unroutable
 from broker.service.administration.routed import RoutedTopics
 from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits

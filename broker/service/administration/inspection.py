@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from broker.service.administration.groups.values import GroupInspection
-from broker.service.administration.local_queues import FiguresReport
+from broker.service.administration.queues.local import FiguresReport
 from broker.service.administration.search.values import (
     PartitionMatches,
     SearchPosition,

@@ -8,10 +8,9 @@ from typing import Final
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration.client_privacy import may_see_clients, topic_without_clients
-from broker.service.administration.half_messages import LocalHalfMessages
+from broker.service.administration.clients.privacy import may_see_clients, topic_without_clients
+from broker.service.administration.devices.local import LocalDevices
 from broker.service.administration.listing import page_of, topic_filter
-from broker.service.administration.local_devices import LocalDevices
 from broker.service.administration.local_inspection import LocalInspection
 from broker.service.administration.local_operations import LocalOperations
 from broker.service.administration.local_schedule import LocalSchedule
@@ -19,6 +18,7 @@ from broker.service.administration.local_subscriptions import LocalSubscriptions
 from broker.service.administration.places import id_of, position_of
 from broker.service.administration.stats import space_value, topic_stats
 from broker.service.administration.stored_messages import message_at
+from broker.service.administration.transactions.half_messages import LocalHalfMessages
 from broker.service.broker import Broker
 from broker.topic.retention.space_report import space_report
 from magnetar.admin.topic_values import (

@@ -15,15 +15,13 @@ from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration import local_transactions
-from broker.service.administration.client_privacy import topic_without_clients
+from broker.service.administration.clients.privacy import topic_without_clients
+from broker.service.administration.clients.refusals import current_refusals
+from broker.service.administration.devices.local import LocalDevices
 from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
-from broker.service.administration.local_devices import LocalDevices
-from broker.service.administration.local_queues import FiguresReport, LocalQueues, is_delaying
-from broker.service.administration.local_trace import LocalTrace
-from broker.service.administration.refused_clients import current_refusals
+from broker.service.administration.queues.local import FiguresReport, LocalQueues, is_delaying
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
 from broker.service.administration.search.values import (
@@ -33,6 +31,8 @@ from broker.service.administration.search.values import (
 )
 from broker.service.administration.stats import topic_stats, unloaded_stats
 from broker.service.administration.tenant_limits import connection_limits_reached
+from broker.service.administration.trace.local import LocalTrace
+from broker.service.administration.transactions import local as local_transactions
 from broker.service.broker import Broker
 from broker.service.doctor.findings import NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging

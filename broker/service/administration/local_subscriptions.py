@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from broker.api.requests import OpenConsumer
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration.client_privacy import (
+from broker.service.administration.clients.privacy import (
     may_see_clients,
     subscription_without_clients,
 )

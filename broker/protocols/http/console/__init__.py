@@ -11,17 +11,7 @@ Modules, in reading order:
 - `page`: the classes for a page, a form's action and a request
 - `serving`: authenticates, authorizes and renders a request
 - `session`: the cookies for signing in and against cross-site requests
-- `cluster_pages`, `tenant_pages`, `policy_pages`, `topic_pages`, `subscription_pages`,
-  `message_pages`, `delayed_pages`, `dead_letter_pages`, `exchange_pages`: the pages and actions,
-  by subject
-- `group_pages`: Kafka's consumer groups and share groups
-- `connect_pages`: a first program for each family of clients
-- `queue_pages`, `queue_policy_pages`, `bindings`: queues, their policies, and bindings
-- `topology_drawing`: lays out exchanges, bindings and queues
-- `schema_pages`: schemas, their versions and differences
-- `transaction_pages`: the open transactions
-- `connection_pages`, `user_pages`, `tenant_choice`: connections and users, and whose are shown
-- `device_pages`: MQTT sessions and retained messages
+- `pages`: the pages and actions, by subject
 - `rendering`: the template engine, which escapes and shortens every value
 - `listing`: filters, sorts and pages a list
 - `payloads`, `charts`, `formats`: turn values into text and drawings

@@ -17,7 +17,8 @@ from aiohttp import web
 from broker.access.rules import RULES, Resource
 from broker.api.requests import NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
-from broker.protocols.http.console import (
+from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
+from broker.protocols.http.console.pages import (
     bindings,
     cluster_pages,
     connect_pages,
@@ -38,7 +39,6 @@ from broker.protocols.http.console import (
     transaction_pages,
     user_pages,
 )
-from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
 from broker.protocols.http.console.rendering import Templates
 from broker.protocols.http.console.session import SessionCookies
 from broker.protocols.http.credentials import principal_of

@@ -18,7 +18,7 @@ from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.queues import QUEUE, shown_queues
 from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes
 from broker.service.administration.definitions.values import virtual_host_of
-from broker.service.administration.exchanges import json_value
+from broker.service.administration.queues.exchanges import json_value
 from magnetar.abridge import quoted
 from magnetar.errors import ResourceNotFound
 

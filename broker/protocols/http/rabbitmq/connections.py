@@ -9,7 +9,7 @@ from typing import Final
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route
-from broker.service.administration.connections import ConnectionFilter
+from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
 from magnetar.admin.connection_values import ConnectionInfo

@@ -13,7 +13,7 @@ from broker.features.queues.routing.values import Exchange
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
-from broker.service.administration.exchanges import json_value, routing_resource
+from broker.service.administration.queues.exchanges import json_value, routing_resource
 
 EXCHANGE: Final = "exchanges/{vhost}/{exchange}"
 

@@ -21,8 +21,8 @@ from broker.features.queues.routing.table import encode_table, short_string
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name
 from broker.protocols.http.rabbitmq.queues import QUEUE, on_queue
 from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, anywhere
-from broker.service.administration.exchanges import json_value
 from broker.service.administration.limits import PEEK_BYTES, PEEK_MESSAGES_MAX
+from broker.service.administration.queues.exchanges import json_value
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError
 

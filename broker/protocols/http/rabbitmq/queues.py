@@ -14,8 +14,8 @@ from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
 from broker.protocols.http.rabbitmq.listing import listed, name_filter, with_columns
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
-from broker.service.administration.exchanges import json_value, routing_resource
-from broker.service.administration.queue_view import QUEUES_PER_TURN, ListedQueue
+from broker.service.administration.queues.exchanges import json_value, routing_resource
+from broker.service.administration.queues.view import QUEUES_PER_TURN, ListedQueue
 from magnetar.admin.connection_values import ConnectionInfo
 from magnetar.admin.exchange_values import QueueConsumer
 from magnetar.admin.topic_values import Traffic

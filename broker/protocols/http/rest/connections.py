@@ -8,7 +8,7 @@ from typing import Final
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, Route
-from broker.service.administration.connections import ConnectionFilter
+from broker.service.administration.clients.connections import ConnectionFilter
 
 
 class ConnectionQuery(PageQuery):

@@ -9,7 +9,7 @@ from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.paging import PageInfo, PageQuery
 from broker.protocols.http.rest.route import Call, Route
-from broker.service.administration.local_transactions import TransactionFilter
+from broker.service.administration.transactions.local import TransactionFilter
 
 
 class TransactionQuery(PageQuery):

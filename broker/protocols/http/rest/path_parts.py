@@ -12,7 +12,7 @@ from pydantic import TypeAdapter
 
 from broker.access.rules import Resource
 from broker.protocols.http.rest.models import Count
-from broker.service.administration.exchanges import routing_resource
+from broker.service.administration.queues.exchanges import routing_resource
 from magnetar.errors import InvalidArgument
 from magnetar.topic import check_name
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.service.administration.connections import ConnectionFilter
+from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.admin.connections import check_limit

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.service.administration.local_queues import FiguresReport, QueueFigures
+from broker.service.administration.queues.local import FiguresReport, QueueFigures
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill, page_of
 from magnetar.admin.exchange_values import QueuePage, UnroutableList

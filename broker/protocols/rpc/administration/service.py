@@ -39,8 +39,8 @@ from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.operations import OPERATIONS
 from broker.protocols.rpc.stream_codec import error_of
 from broker.protocols.rpc.stream_writer import Context
-from broker.service.administration.exchanges import routing_resource
 from broker.service.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
+from broker.service.administration.queues.exchanges import routing_resource
 from broker.service.administration.requests import Administration, AuditEntry
 from broker.service.broker import Broker
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES

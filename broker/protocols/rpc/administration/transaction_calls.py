@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.features.transactions.api import Action, Step, StepResult, Use
 from broker.protocols.rpc.administration.peers import Peers
-from broker.service.administration.local_transactions import TransactionFilter
 from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.transactions.local import TransactionFilter
 from magnetar.admin.codec import fill, page_of
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, MagnetarError

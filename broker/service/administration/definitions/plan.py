@@ -23,7 +23,7 @@ from broker.service.administration.definitions.values import (
     NamespaceDefinitions,
     User,
 )
-from broker.service.administration.exchanges import ExchangeAdministration
+from broker.service.administration.queues.exchanges import ExchangeAdministration
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import QueueDefaults, QueueInfo

@@ -19,7 +19,7 @@ from broker.features.groups.feature import Groups, group_backlogs, unloaded_grou
 from broker.features.groups.records import FORMAT, GroupRecord
 from broker.features.groups.store import GroupStore
 from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView, view_of_share
-from broker.service.administration.client_privacy import may_see_clients
+from broker.service.administration.clients.privacy import may_see_clients
 from broker.service.administration.groups.values import (
     EARLIEST,
     OFFSET,

@@ -5,7 +5,7 @@ import logging
 import aiohttp
 import pytest
 
-from broker.service.administration import exchanges
+from broker.service.administration.queues import exchanges
 from magnetar import ConsumerType, errors
 from magnetar.admin.exchange_values import BindingInfo
 from tests.broker.access.conftest import made

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import aiohttp
 
-from broker.protocols.http.console.connect_pages import FAMILIES
+from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar import AuthenticationToken, Client
 from magnetar.enums import TlsMode
 from tests.broker.machine import machine

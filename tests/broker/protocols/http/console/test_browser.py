@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from broker.protocols.http.console import message_pages
 from broker.protocols.http.console.page import url
+from broker.protocols.http.console.pages import message_pages
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.protocols.http.console.connect_pages import FAMILIES
+from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar.runtime.network import Address
 from tests.broker.machine import machine
 from tests.broker.peers.sites import eventually

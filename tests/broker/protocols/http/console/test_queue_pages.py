@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.http.console.page import url
-from broker.service.administration.local_queues import FiguresReport, LocalQueues
+from broker.service.administration.queues.local import FiguresReport, LocalQueues
 from magnetar.admin.exchange_values import BindingInfo
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.threaded import pika_channel

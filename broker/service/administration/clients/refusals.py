@@ -19,8 +19,8 @@ from broker.access.refusals import (
 )
 from broker.access.rules import CONSUME, LOOKUP, PRODUCE, Resource
 from broker.api.requests import NotPermitted
-from broker.service.administration.access_questions import question_of
-from broker.service.administration.explanation import decide_question
+from broker.service.administration.clients.explanation import decide_question
+from broker.service.administration.clients.questions import question_of
 from broker.service.broker import Broker
 from magnetar.admin.values import Refusal
 from magnetar.errors import MagnetarError, Unauthorized

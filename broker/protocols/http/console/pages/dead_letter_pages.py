@@ -18,7 +18,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.topic_pages import topic_listing
+from broker.protocols.http.console.pages.topic_pages import topic_listing
 from broker.selector import parse_filter
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.doctor.findings import counted, short_name

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from broker.access.rules import STATS
 from broker.protocols.http.console.charts import stripes_of
-from broker.protocols.http.console.connection_pages import producer_listing
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -23,6 +22,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages.connection_pages import producer_listing
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.backlog_rows import backlog_rows

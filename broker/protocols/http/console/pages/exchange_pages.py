@@ -13,7 +13,6 @@ from broker.access.rules import PRODUCE, Resource
 from broker.features.queues.requests import exchange_resource, publish_resource
 from broker.features.queues.routing.topology import BUILT_IN, Topology
 from broker.features.queues.routing.values import DELAYED_TYPE, Binding, Exchange, MatchType
-from broker.protocols.http.console.bindings import binding_values, on_exchange
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -25,8 +24,9 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.service.administration.exchanges import exchange_info, route_in, routing_resource
+from broker.protocols.http.console.pages.bindings import binding_values, on_exchange
 from broker.service.administration.paging import Key
+from broker.service.administration.queues.exchanges import exchange_info, route_in, routing_resource
 from broker.service.doctor.findings import counted
 from broker.service.doctor.queue_rules import of_unroutable
 from magnetar.admin.codec import table_of

@@ -21,10 +21,10 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.tenant_choice import choose_tenant
-from broker.service.administration.connections import COLUMNS, ConnectionFilter
+from broker.protocols.http.console.pages.tenant_choice import choose_tenant
+from broker.service.administration.clients.connections import COLUMNS, ConnectionFilter
+from broker.service.administration.clients.refusals import LIST_REFUSALS, is_visit
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
-from broker.service.administration.refused_clients import LIST_REFUSALS, is_visit
 from magnetar.admin.connection_values import ConnectionInfo
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import ProducerStats, TopicStats

@@ -13,9 +13,9 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, MatchType
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Question, Values, url
-from broker.protocols.http.console.topology_drawing import drawing_of
-from broker.service.administration.exchanges import binding_info, routing_resource
+from broker.protocols.http.console.pages.topology_drawing import drawing_of
 from broker.service.administration.paging import Key
+from broker.service.administration.queues.exchanges import binding_info, routing_resource
 from magnetar.admin.codec import table_of
 from magnetar.admin.exchange_values import BindingInfo
 from magnetar.errors import ResourceNotFound

@@ -13,7 +13,6 @@ from broker.features.queues.requests import publish_resource, queue_resource
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import MatchType, Queue, QueueRules
-from broker.protocols.http.console.bindings import binding_values
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -25,8 +24,9 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.service.administration.exchanges import route_in, routing_resource
-from broker.service.administration.queue_lists import QUEUE_COLUMNS
+from broker.protocols.http.console.pages.bindings import binding_values
+from broker.service.administration.queues.exchanges import route_in, routing_resource
+from broker.service.administration.queues.lists import QUEUE_COLUMNS
 from broker.service.doctor.findings import counted
 from magnetar.admin.codec import table_of
 from magnetar.admin.exchange_values import QueueInfo, QueueStats

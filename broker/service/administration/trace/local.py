@@ -8,7 +8,6 @@ from typing import Final
 from broker.api.half_messages import is_held
 from broker.service.administration.inspection import OwnerTrace
 from broker.service.administration.limits import PEEK_ENTRIES, PEEK_READ_BYTES
-from broker.service.administration.local_feature_trace import FeatureTrace
 from broker.service.administration.places import position_of
 from broker.service.administration.stored_messages import (
     check_ledger_of,
@@ -16,6 +15,7 @@ from broker.service.administration.stored_messages import (
     entry_of,
     message_of,
 )
+from broker.service.administration.trace.features import FeatureTrace
 from broker.service.broker import Broker
 from broker.topic.dispatch.waiting import Wait
 from broker.topic.forwarding.copies import view_of

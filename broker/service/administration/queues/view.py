@@ -14,8 +14,8 @@ from broker.api.requests import SYSTEM
 from broker.features.queues.requests import ExchangeRequests
 from broker.features.queues.routing.names import queue_topic
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueCounts
-from broker.service.administration.exchanges import queue_info
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
+from broker.service.administration.queues.exchanges import queue_info
 from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.abridge import quoted

@@ -18,7 +18,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.payloads import FORMATS
-from broker.service.administration.local_devices import DEVICES, SUBSCRIPTIONS
+from broker.service.administration.devices.local import DEVICES, SUBSCRIPTIONS
 from broker.service.doctor import device_rules
 from broker.service.doctor.findings import counted, short_name
 from magnetar.abridge import quoted

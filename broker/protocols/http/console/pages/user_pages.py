@@ -7,7 +7,6 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.access.rules import Resource
-from broker.protocols.http.console.connection_pages import LIST, connection_listing, refusal_listing
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -20,10 +19,15 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.tenant_choice import choose_tenant
-from broker.service.administration.connections import ConnectionFilter
+from broker.protocols.http.console.pages.connection_pages import (
+    LIST,
+    connection_listing,
+    refusal_listing,
+)
+from broker.protocols.http.console.pages.tenant_choice import choose_tenant
+from broker.service.administration.clients.connections import ConnectionFilter
+from broker.service.administration.clients.roles import COLUMNS
 from broker.service.administration.listing import split_namespace
-from broker.service.administration.roles import COLUMNS
 from magnetar.admin.access_values import ACTIONS as QUESTIONS
 from magnetar.admin.access_values import MQTT_ACTIONS, AccessExplanation, AccessQuestion
 from magnetar.admin.acl_values import AclFilter

@@ -15,7 +15,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.topic_pages import topic_listing
+from broker.protocols.http.console.pages.topic_pages import topic_listing
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.errors import InvalidArgument, MessageNotFound
 from magnetar.scheduled_id import ScheduledId

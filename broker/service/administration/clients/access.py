@@ -9,10 +9,10 @@ from itertools import chain
 from typing import Final
 
 from broker.access.refusals import MAX_KEPT
-from broker.service.administration.explanation import explain
+from broker.service.administration.clients.explanation import explain
+from broker.service.administration.clients.refusals import described
+from broker.service.administration.clients.roles import Roles
 from broker.service.administration.other_brokers import ANSWER_TIMEOUT_S, ask_others
-from broker.service.administration.refused_clients import described
-from broker.service.administration.roles import Roles
 from broker.service.broker import Broker
 from magnetar.admin.access_values import AccessExplanation, AccessQuestion
 from magnetar.admin.admin import Admin

@@ -9,8 +9,8 @@ from broker.access.acl_rules import Required, is_allowed
 from broker.access.decision import AllowedBy, Decision
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.requests import NotPermitted, Principal
-from broker.service.administration.access_questions import checks_of, in_words
-from broker.service.administration.roles import Roles, holders_of
+from broker.service.administration.clients.questions import checks_of, in_words
+from broker.service.administration.clients.roles import Roles, holders_of
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.admin.access_values import (

@@ -12,7 +12,7 @@ from broker.access.connections import CONNECTIONS_PER_TURN, PROTOCOLS
 from broker.access.rules import Resource
 from broker.api.connection import Connection, TenantUse
 from broker.api.requests import ClosedByAdministrator, Principal
-from broker.service.administration.client_privacy import may_see_clients
+from broker.service.administration.clients.privacy import may_see_clients
 from broker.service.administration.other_brokers import (
     ANSWER_TIMEOUT_S,
     BRIEF_TIMEOUT_S,

@@ -16,8 +16,8 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.service.administration.local_transactions import COLUMNS, TransactionFilter
 from broker.service.administration.paging import Rows
+from broker.service.administration.transactions.local import COLUMNS, TransactionFilter
 from broker.service.doctor.findings import counted
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.transaction_values import OpenTransaction

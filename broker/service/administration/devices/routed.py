@@ -7,13 +7,13 @@ from typing import TypeVar
 
 from broker.access.context import require_principal
 from broker.access.rules import CONSUME, PRODUCE
-from broker.service.administration.interface import DeviceOperations
-from broker.service.administration.local_devices import (
+from broker.service.administration.devices.local import (
     DEVICES,
     check_listing,
     largest_topics,
     listed_filter,
 )
+from broker.service.administration.interface import DeviceOperations
 from broker.service.administration.paging import Rows
 from broker.service.administration.routing import Routing
 from broker.service.broker import Broker

@@ -20,7 +20,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.service.administration.exchanges import policies_in
+from broker.service.administration.queues.exchanges import policies_in
 from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted
 from magnetar.admin.codec import table_of

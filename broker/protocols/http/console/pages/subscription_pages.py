@@ -19,7 +19,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.topic_pages import consumer_listing
+from broker.protocols.http.console.pages.topic_pages import consumer_listing
 from broker.service.administration.search.values import SearchQuery
 from broker.service.doctor.findings import counted
 from magnetar.admin.topic_values import SubscriptionStats, Where

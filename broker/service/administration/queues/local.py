@@ -13,7 +13,7 @@ from broker.features.queues.requests import GENERATED_PREFIX, exchange_resource
 from broker.features.queues.routing.deaths import is_cycle
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import MQTT_SESSIONS, REPLY_PREFIX, SUBSCRIPTION
-from broker.service.administration.topologies import Topologies
+from broker.service.administration.queues.topologies import Topologies
 from broker.service.broker import Broker
 from broker.service.doctor import queue_rules
 from broker.service.doctor.findings import Code, worst_first

@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Final
 
 from broker.service.administration.catalog import AdministeredCatalog
-from broker.service.administration.exchange_trace import ExchangeTrace
 from broker.service.administration.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.search.values import SearchQuery
+from broker.service.administration.trace.exchanges import ExchangeTrace
 from magnetar import dead_letter
 from magnetar.admin.inspection_values import MessageTrace, SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage

@@ -12,15 +12,15 @@ from broker.api.half_messages import Decide, Decision
 from broker.api.requests import SYSTEM, NotPermitted
 from broker.api.transactions import Status, id_in
 from broker.features.transactions.api import PULSAR_NAMESPACE, TransactionHandle
-from broker.service.administration.half_messages import RoutedHalfMessages
-from broker.service.administration.local_transactions import (
+from broker.service.administration.paging import Rows
+from broker.service.administration.routing import Owner, Routing
+from broker.service.administration.transactions.half_messages import RoutedHalfMessages
+from broker.service.administration.transactions.local import (
     COLUMNS,
     OPEN,
     LocalTransactions,
     TransactionFilter,
 )
-from broker.service.administration.paging import Rows
-from broker.service.administration.routing import Owner, Routing
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
 from magnetar.admin.admin import Admin

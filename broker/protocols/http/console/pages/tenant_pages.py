@@ -19,7 +19,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
-from broker.protocols.http.console.topic_pages import topic_table
+from broker.protocols.http.console.pages.topic_pages import topic_table
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.values import Permission
 

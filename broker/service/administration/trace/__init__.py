@@ -1,0 +1,7 @@
+"""Reports the state of one message.
+
+- `routed`: asks the owner of its topic, and searches the dead-letter topics
+- `local`: its bookies, peers and subscriptions
+- `features`: its groups and MQTT sessions, and where exchanges may have sent it
+- `exchanges`: finds those copies
+"""
