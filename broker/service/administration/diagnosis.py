@@ -19,6 +19,7 @@ from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
 from broker.service.doctor import (
+    device_rules,
     group_rules,
     queue_rules,
     refusal_rules,
@@ -92,7 +93,7 @@ class Diagnosis:
             self._tenants_at_limits(topic),
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
-        found += (one for report in reports for one in report.findings)
+        found += (of_features := [one for report in reports for one in report.findings])
         refusals = [one for report in reports for one in report.refusals]
         found += refusal_rules.of_refusals(
             [x for x in refusals if not tenant_rules.explains(found, x)]
@@ -105,13 +106,9 @@ class Diagnosis:
                 len(one.topics) >= MAX_SUSPECTS for one in reports
             )
             found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
-        found = transaction_rules.without_effects(found, (x for y in reports for x in y.findings))
-        found = [*group_rules.without_effects(found)]
         for unroutable in sum_of_unroutable(one.unroutable for one in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
-        found = tenant_rules.without_throttled(found)
-        found = _without_explained(found, [x for report in reports for x in report.findings])
-        found = worst_first(await self._queues.as_queues(found, silent))
+        found = worst_first(await self._queues.as_queues(_only_causes(found, of_features), silent))
         omitted = sum(one.omitted_topics for one in reports)
         if len(found) > MAX_FINDINGS or omitted:
             what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"
@@ -214,16 +211,11 @@ def gaps_in(usage: ClusterUsage) -> list[Finding]:
     return [topic_rules.without_figures(unknown[0], len(unknown))]
 
 
-def _without_explained(found: list[Finding], causes: list[Finding]) -> list[Finding]:
-    """Leave out that a device is slow if its topic's owner has named the cause."""
-    explained = {(x.topic, x.subject) for x in causes if x.code != Code.MESSAGES_DROPPED}
-    return [
-        one
-        for one in found
-        if not (one.subject and one.code == Code.CONSUMERS_SLOW)
-        or (one.topic, one.subject) not in explained
-        or one in causes
-    ]
+def _only_causes(found: list[Finding], of_features: list[Finding]) -> list[Finding]:
+    """Leave out the findings that another one explains."""
+    found = transaction_rules.without_effects(found, of_features)
+    found = device_rules.without_effects(found, of_features)
+    return tenant_rules.without_throttled(group_rules.without_effects(found))
 
 
 def _whole_topics(parts: Iterable[TopicStats]) -> list[TopicStats]:

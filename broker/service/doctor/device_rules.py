@@ -158,3 +158,15 @@ def _finding(
     command = magnetar(f"admin devices {command}", client_id, topic=short_name(topic))
     subject = Subject("device", "/".join(topic.split("/")[2:4]), client_id)
     return Finding(WARNING, code, problem, effect, remedy, command, topic, subject=subject)
+
+
+def without_effects(findings: list[Finding], of_features: list[Finding]) -> list[Finding]:
+    """Leave out that a device is slow if its topic's owner has named the cause."""
+    explained = {(x.topic, x.subject) for x in of_features if x.code != Code.MESSAGES_DROPPED}
+    return [
+        one
+        for one in findings
+        if not (one.subject and one.code == Code.CONSUMERS_SLOW)
+        or (one.topic, one.subject) not in explained
+        or one in of_features
+    ]

@@ -45,10 +45,8 @@ class Summaries(NamedTuple, Generic[Summary]):
 
     @property
     def problem(self) -> str:
-        """Why the summaries are incomplete, or ""."""
-        if not self.unread:
-            return ""
-        return f"it has not read {len(self.unread):,} unloaded topics yet, such as {self.unread[0]}"
+        """Why the summaries are incomplete, or "". It names no topic, since any tenant sees it."""
+        return "it has not read some unloaded topics yet" if self.unread else ""
 
 
 class _Cached(NamedTuple):

@@ -122,12 +122,9 @@ class LocalGroups:
         visibility = Visibility(broker.access)
         if not await visibility.sees_all():
             found = [one._replace(groups=await _visible(one, visibility)) for one in found]
-        problem = stored.problem
-        if problem and not await visibility.sees_all():  # it names a topic of any tenant
-            problem = "it has not read all unloaded coordinators yet"
         return CoordinatedGroups(
             [one for one in found if one.groups],
-            problem if broker.inventory.complete else STILL_LISTING,
+            stored.problem if broker.inventory.complete else STILL_LISTING,
         )
 
     async def _add_share_groups(
