@@ -11,8 +11,10 @@ from avro.compatibility import SchemaCompatibilityResult, SchemaCompatibilityTyp
 from avro.compatibility import SchemaIncompatibilityType as Kind
 
 from broker.schemas.language import Parsed, Steps, at_field
+from broker.schemas.logical_values import avro_value
 
 MAX_NUMBER_BYTES: Final = 10
+_LOGICAL_TYPE: Final = "magnetar.logicalType"
 _SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"})
 """Each language describes the same JSON value by another of these types."""
 
@@ -40,11 +42,14 @@ class AvroDefinition(Parsed):
 
 
 def _physical(document: Any) -> Any:
-    """Remove the logical types. They change no encoding, and a decimal's cost has no bound."""
+    """Hide the logical types from the library, in which a decimal's cost has no bound."""
     if isinstance(document, list):
         return [_physical(one) for one in document]
     if isinstance(document, dict):
-        return {key: _physical(one) for key, one in document.items() if key != "logicalType"}
+        return {
+            _LOGICAL_TYPE if key == "logicalType" else key: _physical(one)
+            for key, one in document.items()
+        }
     return document
 
 
@@ -156,7 +161,11 @@ class _Reader(io.DatumReader):
                 decoder.read_utf8(): self.read_data(values, values, decoder)
                 for _ in _items(decoder)
             }
-        return super().read_data(writers_schema, readers_schema, decoder)
+        value = super().read_data(writers_schema, readers_schema, decoder)
+        if isinstance(value, bytes):
+            properties = writers_schema.props
+            return avro_value(properties.get(_LOGICAL_TYPE), properties, value)
+        return value
 
 
 def _items(decoder: io.BinaryDecoder) -> Iterator[int]:

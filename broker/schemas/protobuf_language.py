@@ -14,6 +14,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from broker.schemas.language import Parsed, Steps, at_field
+from broker.schemas.logical_values import protobuf_value
 from magnetar.confluent_prefix import split_protobuf_prefix
 
 _TYPE_NAMES: Final = {
@@ -141,5 +142,6 @@ def _value_of(field: Any, value: Any, steps: Steps) -> object:
         return field.enum_type.values_by_number[value].name
     if (kind := field.message_type) is None:
         return value
-    is_unknown = not kind.fields and kind.full_name.startswith(_WITHOUT_FIELDS)
-    return value.SerializeToString() if is_unknown else _fields_of(value, steps)
+    if not kind.fields and kind.full_name.startswith(_WITHOUT_FIELDS):
+        return protobuf_value(kind.full_name, value.SerializeToString())
+    return _fields_of(value, steps)

@@ -4,23 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import json
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import UUID
 
 import pytest
+from confluent_kafka.schema_registry.confluent.types import decimal_pb2
 from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from google.protobuf.descriptor_pb2 import DescriptorProto
 from google.protobuf.struct_pb2 import ListValue, Struct
+from google.type.date_pb2 import Date
+from google.type.decimal_pb2 import Decimal as GoogleDecimal
+from google.type.latlng_pb2 import LatLng
+from google.type.money_pb2 import Money
+from google.type.timeofday_pb2 import TimeOfDay
 from typer.testing import CliRunner
 
+from broker.schemas.confluent.protobuf_files import resolved
 from broker.schemas.decoding import MAX_UNKNOWN_IDS
+from broker.schemas.definitions import parse
+from broker.schemas.language import Steps
 from magnetar import InitialPosition
 from magnetar.cli.app import app
 from magnetar.confluent_prefix import id_prefix
+from magnetar.schema_info import SchemaInfo
 from metadata.schema_ids import SchemaIdRepository
 from tests.broker.access.guarded import access, bearer, client, prepare
 from tests.broker.schemas.confluent.conftest import Api
 from tests.broker.schemas.confluent.test_clients import Kafka, avro
-from tests.broker.schemas.samples import V0, V1
+from tests.broker.schemas.samples import V0, V1, record
 
 ORDER = b"\x02"
 """`{"id": 1}` in the schema V0."""
@@ -81,6 +94,87 @@ async def test_protobuf_is_decoded_as_the_type_that_its_indexes_name(node, sdk, 
     await Kafka(node).produce(lambda registry: ProtobufSerializer(type(value), registry), value)
 
     assert [json.loads(one.decoded) for one in await found(sdk)] == [shown]
+
+
+@pytest.mark.extended
+async def test_avros_decimals_are_shown_and_compared_as_numbers(node, sdk):
+    decimal = {"type": "bytes", "logicalType": "decimal", "precision": 38, "scale": 2}
+    definition = record(
+        price=["null", decimal],
+        debt=decimal | {"type": "fixed", "name": "Debt", "size": 16},
+        again="Debt",
+        at={"type": "long", "logicalType": "timestamp-millis"},
+        id="long",
+    )
+    debt = "-123456789012345678901234567890.01"
+    numbers = {"price": "40.50", "debt": debt, "again": "0.00"}
+    at = datetime.fromtimestamp(1_700_000_000, UTC)
+    value = {name: Decimal(text) for name, text in numbers.items()} | {"at": at, "id": 2**63 - 1}
+    await Kafka(node).produce(avro(definition), value)
+
+    (one,) = await found(sdk, where="body.price > 40.4 AND body.at = 1700000000000")
+
+    assert json.loads(one.decoded) == numbers | {"at": 1_700_000_000_000, "id": 2**63 - 1}
+
+
+async def test_types_from_referenced_subjects_are_decoded(api, sdk):
+    await api.register("line", {"type": "record", "name": "Line", "fields": V0["fields"]})
+    await api.register("b", 'syntax = "proto3"; message B { int64 n = 1; }', schemaType="PROTOBUF")
+    line, b = ([{"name": x, "subject": x.lower(), "version": 1}] for x in ("Line", "b"))
+    text = 'syntax = "proto3"; import "b"; message A { message Inner { B b = 1; } }'
+    order = await api.register("order", record(line="Line"), references=line)
+    outer = await api.register("a", text, schemaType="PROTOBUF", references=b)
+    await publish(sdk, "t", id_prefix(order) + ORDER, id_prefix(outer) + b"\4\0\0\n\2\x08\7")
+
+    assert [one.decoded for one in await found(sdk)] == ['{"line": {"id": 1}}', '{"b": {"n": 7}}']
+
+
+async def test_a_logical_type_that_is_invalid_or_too_large_is_shown_as_bytes(api, sdk):
+    decimal = {"type": "bytes", "logicalType": "decimal", "precision": 4}
+    cases = [
+        (decimal, b"\x02\x07", "7"),
+        (decimal | {"scale": 10**9}, b"\x02\x07", "Bw=="),
+        (decimal | {"scale": "2"}, b"\x02\x07", "Bw=="),
+        (decimal, b"\xd8\x04" + bytes(300), "A" * 400),
+        (
+            {"type": "fixed", "name": "U", "size": 16, "logicalType": "uuid"},
+            UUID(int=7).bytes,
+            str(UUID(int=7)),
+        ),
+    ]
+    for number, (definition, payload, _) in enumerate(cases):
+        prefix = id_prefix(await api.register(f"s{number}", definition))
+        await publish(sdk, "t", prefix + payload)
+
+    assert [json.loads(one.decoded) for one in await found(sdk)] == [one[2] for one in cases]
+
+
+@pytest.mark.parametrize(
+    "file, value, shown",
+    [
+        ("confluent/type/decimal", decimal_pb2.Decimal(value=b"\xf0\x26", scale=2), "-40.58"),
+        ("google/type/decimal", GoogleDecimal(value="2.5"), {"value": "2.5"}),
+        ("google/type/date", Date(year=2026, day=3), {"year": 2026, "month": 0, "day": 3}),
+        ("google/type/latlng", LatLng(longitude=1.5), {"latitude": 0, "longitude": 1.5}),
+        (
+            "google/type/money",
+            Money(currency_code="EUR", units=-3, nanos=-5),
+            {"currency_code": "EUR", "units": -3, "nanos": -5},
+        ),
+        (
+            "google/type/timeofday",
+            TimeOfDay(hours=1, minutes=2, seconds=3, nanos=4),
+            {"hours": 1, "minutes": 2, "seconds": 3, "nanos": 4},
+        ),
+    ],
+)
+def test_the_types_that_clients_import_without_sending_them_are_decoded(file, value, shown):
+    kind = value.DESCRIPTOR.full_name
+    text = f'syntax = "proto3"; import "{file}.proto"; message A {{ {kind} a = 1; }}'
+    schema = parse(SchemaInfo("PROTOBUF_NATIVE", resolved(text, {})[0]))
+    payload = id_prefix(1) + bytes([0, 10, value.ByteSize()]) + value.SerializeToString()
+
+    assert schema.decode_prefixed(payload, Steps(99)) == {"a": shown}
 
 
 @pytest.mark.extended
