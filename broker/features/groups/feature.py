@@ -27,7 +27,9 @@ from magnetar.errors import MagnetarError
 from metadata.unloaded_state import UnloadedState
 from tenants.policies import BacklogQuotaPolicy
 
-GROUP: Final = HoldKind("group", "consumer group", "unconsumed", True, "delete them")
+GROUP: Final = HoldKind(
+    "group", "consumer group", "unconsumed", True, "delete them", omits_aborted=True
+)
 ATTENDED_MS: Final = 300_000
 """How long after a commit a group counts as consuming. It is Kafka's `max.poll.interval.ms`."""
 
@@ -141,7 +143,7 @@ class Groups(TopicFeature):
 
 
 def group_backlogs(topic: Topic) -> dict[str, int]:
-    """Return the number of messages after each consumer group's committed offset."""
+    """Return the number of unaborted messages after each consumer group's committed offset."""
     if topic.features.get(Groups) is None:
         return {}
     return {one.name: topic.holds.backlog_messages(one) for one in topic.holds.of_kind(GROUP)}

@@ -98,7 +98,7 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
         lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
     ),
     "topic_group_backlog_messages": _of_topics(
-        "Messages after the committed offsets of Kafka consumer groups.",
+        "Unaborted messages after the committed offsets of Kafka consumer groups.",
         lambda one: sum(group_backlogs(one).values()),
     ),
     "topic_backlog_bytes": _of_topics(
@@ -220,8 +220,8 @@ TOPIC_METRICS: Final = MetricTable(
             name + BY_SUBSCRIPTION: one.text for name, one in _SUBSCRIPTION.items()
         },
         "By consumer group": {
-            _GROUP_BACKLOG + "{namespace,topic,group}": "Messages after the committed offset of a"
-            " Kafka consumer group.",
+            _GROUP_BACKLOG + "{namespace,topic,group}": "Unaborted messages after the committed"
+            " offset of a Kafka consumer group.",
             _GROUP_MEMBERS
             + "{namespace,group}": "Members of a Kafka consumer group or share group,"
             " at its coordinator. Only groups with members have a series, and at most "

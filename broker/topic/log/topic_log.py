@@ -134,6 +134,13 @@ class TopicLog:
         """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
         return self.managed.record.gaps.count(first, end)
 
+    def unaborted_between(self, first: int, end: int) -> int:
+        """Like `messages_between`, without the messages of aborted transactions."""
+        aborted, messages = self.transactions.aborted, self.messages_between(first, end)
+        if messages == end - first:
+            return messages - aborted.count(first, end)
+        return sum(self.messages_between(*one) for one in aborted.outside(first, end))
+
     @property
     def layout_marks(self) -> Marks:
         """The marks of the topic's resizes: the first ordinal of each new layout in this log."""

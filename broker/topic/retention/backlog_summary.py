@@ -120,7 +120,7 @@ class BacklogSummary:
     def _behind(self) -> list[_Behind]:
         holds = self._holds
         found = (
-            _Behind(one, holds.backlog_start(one), messages)
+            _Behind(one, holds.oldest_message(one), messages)
             for one in holds
             if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
         )

@@ -33,6 +33,8 @@ class HoldKind:
     """What to do before the topic can be deleted, or "" if this kind does not prevent that."""
     is_sparse: bool = False
     """Whether it needs only the messages of `TopicFeature.owed`, which can be copied."""
+    omits_aborted: bool = False
+    """Whether its backlog leaves out aborted messages, because clients may not move past them."""
 
 
 SUBSCRIPTION: Final = HoldKind("subscription", "subscription", "unconsumed", True, "delete them")
@@ -136,6 +138,11 @@ class Holds:
             return self._topic.state.subscriptions[hold.name].cursor.floor
         return hold.ordinal
 
+    def oldest_message(self, hold: Hold) -> int:
+        """Return the ordinal of the first message that `backlog_messages` may count."""
+        start, aborted = self.backlog_start(hold), self._topic.log.transactions.aborted
+        return aborted.first_outside(start) if hold.kind.omits_aborted else start
+
     def backlog_messages(self, hold: Hold) -> int:
         """Return the number of messages that a hold still has to get."""
         topic = self._topic
@@ -147,7 +154,9 @@ class Holds:
             return sum(one.backlog_messages for one in peers if one.cluster == hold.name)
         if hold.messages is not None:
             return hold.messages
-        return topic.log.messages_between(hold.ordinal, topic.log.end_ordinal)
+        log = topic.log
+        count = log.unaborted_between if hold.kind.omits_aborted else log.messages_between
+        return count(hold.ordinal, log.end_ordinal)
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""

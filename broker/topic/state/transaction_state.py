@@ -58,6 +58,18 @@ class Ranges:
         at = bisect_right(self._firsts, ordinal) - 1
         return self._firsts[at] - 1 if at >= 0 and ordinal < self._ends[at] else ordinal
 
+    def first_outside(self, ordinal: int) -> int:
+        """Return the lowest ordinal from this one on that is not in the set."""
+        return self._ends[bisect_right(self._ends, ordinal)] if ordinal in self else ordinal
+
+    def count(self, first: int, end: int) -> int:
+        """Return how many ordinals of `range(first, end)` are in the set."""
+        low, high = bisect_right(self._ends, first), bisect_left(self._firsts, end)
+        if low >= high or first >= end:
+            return 0
+        cut = max(first - self._firsts[low], 0) + max(self._ends[high - 1] - end, 0)
+        return sum(self._ends[low:high]) - sum(self._firsts[low:high]) - cut
+
     def between(self, first: int = 0, end: int = NONE_OPEN) -> Iterator[tuple[int, int]]:
         """Yield the set's ranges, cut to the ordinals from `first` up to `end`."""
         for at in range(bisect_right(self._ends, first), bisect_left(self._firsts, end)):

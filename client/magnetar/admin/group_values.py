@@ -181,7 +181,8 @@ class OffsetChange:
         topic_created_ms: The topic's creation time. The change applies to no later topic.
         old_offset: The group's offset before the reset, or None if it has none.
         new_offset: Its offset after the reset.
-        skipped_messages: The number of messages that the group will not get.
+        skipped_messages: The number of messages that the group will not get. Without an old offset,
+            these are all stored messages before the new one.
         repeated_messages: The number of messages that it gets again.
         lag: Its lag after the reset.
     """

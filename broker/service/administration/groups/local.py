@@ -265,15 +265,17 @@ class LocalGroups:
             return min(max(wanted, start), end)
 
         if lag is None and offset is not None:
-            lag = log.messages_between(within(offset), end)
+            lag = log.unaborted_between(within(offset), end)
         if target is None:
-            first = within(offset or 0)
+            first = within(log.transactions.aborted.first_outside(within(offset or 0)))
             oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
             return OffsetPlace(end, offset, lag, oldest_ms)
         value = target.value or 0
         by_kind = {EARLIEST: start, OFFSET: value, SHIFT: (offset or 0) + value}
         new_offset = within(by_kind.get(target.to, end if new_offset is None else new_offset))
-        return OffsetPlace(end, offset, lag, 0, new_offset, log.messages_between(new_offset, end))
+        count = log.messages_between if query.is_share else log.unaborted_between
+        lag = count(start, end) if lag is None else lag
+        return OffsetPlace(end, offset, lag, 0, new_offset, count(new_offset, end))
 
 
 def namespace_of(topic: str) -> Resource:

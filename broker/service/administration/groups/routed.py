@@ -345,8 +345,8 @@ class RoutedGroups:
                 topics[key[0]].created_ms,
                 place.offset,
                 place.new_offset,
-                0 if place.lag is None else max(place.lag - place.new_lag, 0),
-                0 if place.lag is None else max(place.new_lag - place.lag, 0),
+                max((place.lag or 0) - place.new_lag, 0),
+                max(place.new_lag - (place.lag or 0), 0),
                 place.new_lag,
             )
             for key, place in _all(await self._places(group, topics, commits, targets)).items()

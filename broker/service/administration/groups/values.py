@@ -57,6 +57,7 @@ class OffsetPlace:
     end_offset: int = 0
     offset: int | None = None
     lag: int | None = None
+    """Without an offset it is None, or for a query with a target, all stored messages."""
     oldest_ms: int = 0
     new_offset: int = 0
     new_lag: int = 0

@@ -185,6 +185,8 @@ def reset(
             group, kind, value, namespace=namespace, topic=topic, partition=partition
         )
         dump(output, preview) if output.structured else _show(preview)
+        if kind == "time" and value and not output.structured:
+            line(f"the group reads from {when(value)} on")
         effect = (
             f"skips {counted(preview.skipped_messages, 'message')} and repeats"
             f" {preview.repeated_messages}"

@@ -118,13 +118,14 @@ def _target(call: Call) -> ResetTarget:
 async def _preview(call: Call) -> Values:
     topics = sorted({one.topic for one in (await _details(call)).partitions})
     try:
-        groups = call.administration.groups
-        preview = await groups.preview_reset(call.namespace, _name(call), _target(call))
+        groups, target = call.administration.groups, _target(call)
+        preview = await groups.preview_reset(call.namespace, _name(call), target)
     except (InvalidArgument, ResourceInUse, TopicNotFound) as error:
         return {"topics": topics, "preview": None, "problem": str(error), "status": 400}
     return {
         "topics": topics,
         "preview": preview,
+        "time_ms": target.value if target.to == TIME else None,
         "changes": Listing("changes", preview.changes, call.query, {"topic": lambda x: x.topic}),
         "encoded": json.dumps([*map(astuple, preview.changes)], separators=(",", ":")),
     }
