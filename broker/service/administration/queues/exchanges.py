@@ -5,6 +5,7 @@ Unlike AMQP, it refuses unknown arguments and the removal of what does not exist
 
 from __future__ import annotations
 
+import json
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -124,11 +125,7 @@ class ExchangeAdministration:
     async def unbind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
         principal, binding = require_principal(), _binding(info)
         await self._requests.check_binding(principal, namespace, binding, remove=True)
-        if binding not in (await self._stored(namespace)).bindings_from(info.exchange):
-            raise ResourceNotFound(
-                f"no binding from {quoted(info.exchange)} to {quoted(info.destination)} with the"
-                f" key {quoted(info.routing_key)} and these arguments; list the bindings"
-            )
+        binding = _existing(await self._stored(namespace), binding)
         if not dry_run:
             await self._requests.bind(principal, namespace, binding, remove=True)
 
@@ -313,6 +310,31 @@ def queue_info(namespace: str, one: Queue) -> QueueInfo:
 def binding_info(one: Binding) -> BindingInfo:
     arguments = json_value(decode_table(one.arguments))
     return BindingInfo(one.source, one.destination, one.routing_key, arguments, one.to_exchange)
+
+
+def _existing(topology: Topology, wanted: Binding) -> Binding:
+    """Return this binding, or else the only one that lists show like it."""
+    bindings = topology.bindings_from(wanted.source)
+    if wanted in bindings:
+        return wanted
+
+    def shown(one: Binding) -> str:
+        return json.dumps(json_value(decode_table(one.arguments)), sort_keys=True)
+
+    names, arguments = wanted._replace(arguments=b""), shown(wanted)
+    found = [x for x in bindings if x._replace(arguments=b"") == names and shown(x) == arguments]
+    described = (
+        f"from {quoted(wanted.source)} to {quoted(wanted.destination)} with the key"
+        f" {quoted(wanted.routing_key)}"
+    )
+    if not found:
+        raise ResourceNotFound(f"no binding {described} and these arguments; list the bindings")
+    if len(found) > 1:
+        raise InvalidArgument(
+            f"{len(found)} bindings {described} differ only in the types of their arguments; remove"
+            " one in the console or with an AMQP client"
+        )
+    return found[0]
 
 
 def _binding(info: BindingInfo) -> Binding:
