@@ -88,6 +88,7 @@ def _decoded(
         redelivery_count=redelivery_count,
         scheduled_id=None if place is None else ScheduledId(topic.partition, *place),
         schema_version=None if version < 0 else version,
+        is_null=view.is_null(index),
     )
 
 

@@ -689,6 +689,7 @@ class StoredMessage:
             it was not decoded.
         schema_id: The id in Confluent's prefix with which the payload was decoded, or None.
         decoded_key: A partition key with Confluent's prefix as JSON, or None.
+        is_null: Whether the message has no value, as a tombstone. `data` is then empty.
     """
 
     message_id: MessageId
@@ -711,6 +712,7 @@ class StoredMessage:
     decoded: str | None = None
     schema_id: int | None = None
     decoded_key: str | None = None
+    is_null: bool = False
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):

@@ -5695,6 +5695,7 @@ class StoredMessage(_message.Message):
     DECODED_FIELD_NUMBER: _builtins.int
     SCHEMA_ID_FIELD_NUMBER: _builtins.int
     DECODED_KEY_FIELD_NUMBER: _builtins.int
+    IS_NULL_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payload, truncated to 1 MiB."""
     data_bytes: _builtins.int
@@ -5719,6 +5720,8 @@ class StoredMessage(_message.Message):
     """Set if the payload was decoded by Confluent's prefix."""
     decoded_key: _builtins.str
     """The partition key as JSON, if it has Confluent's prefix."""
+    is_null: _builtins.bool
+    """The message has no value, as a tombstone."""
     @_builtins.property
     def message_id(self) -> Global___MessageIdData: ...
     @_builtins.property
@@ -5750,10 +5753,11 @@ class StoredMessage(_message.Message):
         decoded: _builtins.str | None = ...,
         schema_id: _builtins.int | None = ...,
         decoded_key: _builtins.str | None = ...,
+        is_null: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "decoded_key", b"decoded_key", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "decoded_key", b"decoded_key", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "decoded_key", b"decoded_key", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "is_null", b"is_null", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__decoded: _TypeAlias = _typing.Literal["decoded"]  # noqa: Y015
     _WhichOneofArgType__decoded: _TypeAlias = _typing.Literal["_decoded", b"_decoded"]  # noqa: Y015

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 from broker.access.rules import Resource
 from broker.api.requests import Principal
@@ -22,6 +22,9 @@ NAMESPACE: Final = ("namespace",)
 TOPIC: Final = ("topic",)
 SUBSCRIPTION: Final = ("topic", "subscription")
 
+ENCODED: Final = "encoded-"
+"""The prefix of a query parameter whose value is percent-encoded twice."""
+
 Values = dict[str, Any]
 """The variables of a template."""
 
@@ -30,6 +33,20 @@ def url(page: str, /, **query: object) -> str:
     """Return the relative URL of a page. Empty parameters are left out."""
     given = {name: value for name, value in query.items() if value not in ("", None)}
     return (page or "./") + ("?" + urlencode(given, safe=":/", quote_via=quote) if given else "")
+
+
+def hidden_field(name: str, value: str) -> tuple[str, str]:
+    """Return a hidden field of a GET form, encoded if a browser would change its characters."""
+    is_changed = any(one in value for one in "\0\r\n")
+    return (ENCODED + name, quote(value)) if is_changed else (name, value)
+
+
+def decoded_query(query: Mapping[str, str]) -> dict[str, str]:
+    """Undo `hidden_field` for all parameters."""
+    return {
+        name.removeprefix(ENCODED): unquote(value) if name.startswith(ENCODED) else value
+        for name, value in query.items()
+    }
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from markupsafe import Markup, escape
 
 from broker.access.rules import Resource
 from broker.protocols.http.console import formats
-from broker.protocols.http.console.page import Values, url
+from broker.protocols.http.console.page import Values, hidden_field, url
 from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
 from broker.service.doctor.findings import counted, duration, short_name
 from magnetar import __version__
@@ -56,6 +56,7 @@ class Templates:
         environment.globals.update(
             url=_url,
             here=_here,
+            hidden_field=hidden_field,
             subject_url=_subject_url,
             payload_of=payload_of,
             format_payload=format_payload,

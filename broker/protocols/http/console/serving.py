@@ -17,7 +17,15 @@ from aiohttp import web
 from broker.access.rules import RULES, Resource
 from broker.api.requests import NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
-from broker.protocols.http.console.page import Action, Call, Page, Values, resource_of, url
+from broker.protocols.http.console.page import (
+    Action,
+    Call,
+    Page,
+    Values,
+    decoded_query,
+    resource_of,
+    url,
+)
 from broker.protocols.http.console.pages import (
     bindings,
     cluster_pages,
@@ -133,7 +141,7 @@ class _Request:
         self._gateway = context.gateway
         self._session = session
         self._templates = templates
-        self._query = dict(request.query)
+        self._query = decoded_query(request.query)
         self._principal = Principal("")
         self._is_superuser = False
         self._is_from_script = FROM_SCRIPT in request.headers

@@ -47,6 +47,8 @@ class Match(Model):
     decoded: str | None = None
     """The payload as JSON, if a schema has decoded it."""
     decoded_key: str | None = None
+    is_null: bool
+    """Whether the message has no value, as a tombstone."""
     size_bytes: int
     key: str | None = None
     ordering_key: str | None = None
@@ -138,6 +140,7 @@ def _match(message: StoredMessage) -> Match:
         topic=message.topic_name,
         decoded=message.decoded,
         decoded_key=message.decoded_key,
+        is_null=message.is_null,
         message_id=None if message.deliver_at_ms else str(message.message_id),
         scheduled_id=None if message.scheduled_id is None else str(message.scheduled_id),
         deliver_at_ms=message.deliver_at_ms or None,

@@ -44,7 +44,7 @@ def show(message: StoredMessage) -> None:
             "tag": message.tag or "",
             "delivered before": message.redelivery_count or "",
             "properties": message.properties,
-            "size": size(message.data_bytes),
+            "size": "null value" if message.is_null else size(message.data_bytes),
             "schema id": message.schema_id or "",
         }
     )

@@ -58,7 +58,7 @@ def _show(found: MessageTrace) -> None:
             "due": when(message.deliver_at_ms),
             "key": message.decoded_key or message.partition_key or message.ordering_key or "",
             "exchange": found.exchange and f"{found.exchange}, routing key {found.routing_key!r}",
-            "size": size(message.data_bytes),
+            "size": "null value" if message.is_null else size(message.data_bytes),
         }
     values["bookies"] = [one.bookie_id + " (down)" * (one.state == "down") for one in found.bookies]
     values |= {f"cluster {one.cluster}": _of_peer(one) for one in found.peers}
