@@ -34,8 +34,9 @@ from broker.service.administration.tenant_limits import connection_limits_reache
 from broker.service.administration.trace.local import LocalTrace
 from broker.service.administration.transactions import local as local_transactions
 from broker.service.broker import Broker
-from broker.service.doctor.findings import NOTE
+from broker.service.doctor.findings import LAGGING_S, NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
+from broker.service.doctor.loss_rules import is_suspicious
 from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
@@ -237,4 +238,16 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         for one in topic.backlogs.stats()
         if one.kind not in OTHER_KINDS
     )
+    if _may_lose_messages(topic, now_ms):
+        lags_s.append(LAGGING_S)
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)
+
+
+def _may_lose_messages(topic: Topic, now_ms: int) -> bool:
+    readers = (one.dispatcher.reader for one in topic.state.subscriptions.values())
+    return bool(topic.publishing.duplicates) or any(
+        is_suspicious(tag, now_ms)
+        for one in readers
+        if one.skipped.messages
+        for tag in one.skipped.stats(one.wanted_tags)
+    )

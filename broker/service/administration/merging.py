@@ -7,13 +7,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from broker.topic.publishing.duplicates import DIFFERENT
 from magnetar.admin.topic_values import (
     Blocked,
     CompactionStats,
+    DuplicateStats,
     GroupStats,
     HoldStats,
     OriginStats,
     ReplicationStats,
+    SkippedTag,
     SubscriptionLag,
     SubscriptionStats,
     TopicStats,
@@ -26,6 +29,7 @@ SUMMED: Final = (
     "unacknowledged_messages",
     "redelivering_messages",
     "aborted_messages",
+    "filtered_messages",
     "expired_messages",
     "dead_lettered_messages",
     "dropped_messages",
@@ -96,7 +100,36 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         standby=min(one.standby for one in partitions),
         groups=_sum_of_groups(partitions),
         holds=_sum_of_holds(partitions),
+        duplicates=_sum_of_duplicates(partitions),
     )
+
+
+def _sum_of_duplicates(partitions: Sequence[TopicStats]) -> tuple[DuplicateStats, ...]:
+    """Sum each producer's messages. The other figures are those of its worst partition."""
+    by_name: dict[str, list[DuplicateStats]] = {}
+    for partition in partitions:
+        for one in partition.duplicates:
+            by_name.setdefault(one.producer_name, []).append(one)
+    return tuple(
+        replace(
+            max(parts, key=lambda x: (x.payloads == DIFFERENT, x.last_time_ms - x.since_ms)),
+            messages=sum(one.messages for one in parts),
+        )
+        for parts in by_name.values()
+    )
+
+
+def _sum_of_tags(parts: Sequence[SubscriptionStats]) -> tuple[SkippedTag, ...]:
+    sums: dict[str, SkippedTag] = {}
+    for one in (tag for part in parts for tag in part.skipped_tags):
+        known = sums.get(one.tag, SkippedTag(one.tag))
+        sums[one.tag] = SkippedTag(
+            one.tag,
+            known.messages + one.messages,
+            max(known.last_time_ms, one.last_time_ms),
+            known.resembles or one.resembles,
+        )
+    return tuple(sums.values())
 
 
 def _sum_of_holds(partitions: Sequence[TopicStats]) -> tuple[HoldStats, ...]:
@@ -211,5 +244,6 @@ def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
         consumers=tuple(consumer for one in parts for consumer in one.consumers),
         blocked=tuple(reasons),
         oldest_backlog_ms=min(filter(None, (one.oldest_backlog_ms for one in parts)), default=0),
+        skipped_tags=_sum_of_tags(parts),
         **sums,
     )

@@ -44,6 +44,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
     topic.holds.refresh()
     await topic.backlogs.read_ages()
+    duplicates = await topic.publishing.duplicates.stats()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     fetched = Traffic() if topic.fetcher is None else topic.fetcher.traffic.read(now_s)
@@ -89,6 +90,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         groups=tuple(GroupStats(*one) for one in sorted(group_backlogs(topic).items())),
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=topic.backlogs.stats(),
+        duplicates=duplicates,
         queue=queues.own.queue.name
         if (queues := topic.features.get(Queues)) and queues.own
         else "",
@@ -251,6 +253,7 @@ def stats_of(
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
+    reader = subscription.dispatcher.reader
     dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
@@ -292,6 +295,8 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
         oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
+        filtered_messages=reader.skipped.messages,
+        skipped_tags=reader.skipped.stats(reader.wanted_tags),
         aborted_messages=sum(
             end - first - subscription.cursor.mask(first, end - first).bit_count()
             for first, end in topic.log.transactions.aborted.between(

@@ -9,6 +9,7 @@ statistics.
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed
 - `subscription_rules`: why consumers get no messages
+- `loss_rules`: messages that deduplication drops, or that a filter skips by mistake
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `group_rules`: why Kafka's consumer groups are behind
 - `queue_rules`: why queues grow, and why messages reach no queue

@@ -17,6 +17,11 @@ WARNING: Final = "warning"
 NOTE: Final = "note"
 LAGGING_S: Final = 60
 """The age from which a backlog counts as a lag."""
+ACKNOWLEDGE: Final = (
+    "see which messages they hold, and make them acknowledge or reject each one, also after an"
+    " error; a restart delivers the same messages again"
+)
+"""The remedy for consumers that do not acknowledge."""
 DEFAULT_PREFIX: Final = "persistent://public/default/"
 TENANT_LIMIT_PATTERN: Final = re.compile(r"\(tenant (\S+), limit (\w+)\)")
 """Matches the tenant and the limit in the reason why a client is slowed down."""
@@ -61,6 +66,7 @@ class Code(StrEnum):
     GROUP_LAGS = auto()
     MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()
+    DUPLICATES_DROPPED = auto()
     COMPACTION_FAILING = auto()
     CONFIGS_OUTDATED = auto()
     DEAD_LETTERS_WAITING = auto()

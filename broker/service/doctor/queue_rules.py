@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueRules
 from broker.service.doctor.findings import (
+    ACKNOWLEDGE,
     NOTE,
     WARNING,
     Code,
@@ -29,7 +30,6 @@ MANY_RETURNS: Final = 20
 UNROUTABLE_MS: Final = 600_000
 """The age up to which an unroutable message is reported."""
 _BACKLOG_EFFECTS: Final = (Code.NO_CONSUMERS, Code.NOT_ACKNOWLEDGING, Code.CONSUMERS_SLOW)
-_ACKNOWLEDGE: Final = "make the consumers acknowledge each message, or restart them"
 
 
 class QueueSymptoms(NamedTuple):
@@ -95,7 +95,7 @@ def _of_length(state: QueueSymptoms) -> Finding | None:
         return _full(state, stall)
     if stall:
         effect = f"they get no more, and its backlog has {counted(state.ready, 'ready message')}"
-        return Finding(WARNING, Code.NOT_ACKNOWLEDGING, f"is stuck: {stall}", effect, _ACKNOWLEDGE)
+        return Finding(WARNING, Code.NOT_ACKNOWLEDGING, f"is stuck: {stall}", effect, ACKNOWLEDGE)
     if state.is_delaying and state.ready and not state.consumers:
         return Finding(
             NOTE,
@@ -110,7 +110,7 @@ def _of_length(state: QueueSymptoms) -> Finding | None:
 def _full(state: QueueSymptoms, stall: str) -> Finding:
     rules = state.queue.rules
     if stall:
-        cause, remedy = stall, _ACKNOWLEDGE
+        cause, remedy = stall, ACKNOWLEDGE
     elif state.consumers:
         cause, remedy = "its consumers are too slow", "add consumers"
     elif state.is_delaying:

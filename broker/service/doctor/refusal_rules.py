@@ -25,6 +25,10 @@ _CLIENTS: Final = {
     MQTT: "MQTT",
     ROCKETMQ: "RocketMQ",
 }
+_MQTT_EFFECTS: Final = {
+    "publish-mqtt": "its messages to that MQTT topic reach no subscriber",
+    "subscribe-mqtt": "it gets no messages for that MQTT filter",
+}
 _LOGIN_NAMES: Final = {KAFKA: "TENANT/NAMESPACE/NAME", MQTT: "TENANT/NAMESPACE/NAME"}
 _LOGINS: Final = {
     PULSAR: "give the client an authentication by token, password or certificate",
@@ -66,6 +70,8 @@ def _finding(same: Sequence[Refusal]) -> Finding:
     times = counted(sum(each.count for each in same), "request")
     is_login = one.resource == "the cluster" or one.cause == LIMIT
     effect = "it cannot connect" if is_login else f"it cannot use {one.resource}"
+    if one.question and one.question.action in _MQTT_EFFECTS:
+        effect = _MQTT_EFFECTS[one.question.action]
     return Finding(
         WARNING,
         Code.ACCESS_REFUSED,

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.service.doctor.findings import (
+    ACKNOWLEDGE,
     CRITICAL,
     LAGGING_S,
     NOTE,
@@ -121,7 +122,7 @@ class _Rules:
         return self._finding(
             Code.NOT_ACKNOWLEDGING,
             f"waits for acknowledgements: {text}",
-            "make the consumers acknowledge each message, or restart them",
+            ACKNOWLEDGE,
             self._command("stats"),
             from_s,
         )

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from broker.service.doctor import hold_rules, subscription_rules
+from broker.service.doctor import hold_rules, loss_rules, subscription_rules
 from broker.service.doctor.findings import (
     CRITICAL,
     NOTE,
@@ -41,6 +41,8 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     found += _of_mqtt(stats)
+    found += loss_rules.of_duplicates(stats, now_ms)
+    found += loss_rules.of_skipped_tags(stats, now_ms)
     transactions = OpenTransactions(stats, now_ms)
     found += transactions.findings()
     found += hold_rules.of_holds(transactions.unexplained(), now_ms)

@@ -13,6 +13,7 @@ Every message has an *ordinal*, which is its number within the topic, also calle
 - `priority_reader`: reads the messages of higher priorities first.
 - `epoch_gate`: stops a reader where a resized topic's next layout epoch begins.
 - `filtered_log`: applies a subscription's filter.
+- `skipped_tags`: counts what that filter skips.
 - `cut_entry`: removes from an entry the messages that a consumer must not receive.
 - `chunk_positions`: finds where a chunked message begins and ends.
 - `holes`: finds where a range of lost entries ends.

@@ -6,17 +6,20 @@ work (`TURN_STEPS`), even in the middle of a batch.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
 from broker.selector import AnyFilter, MessageFilter
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.priority_reader import PriorityReader
+from broker.topic.log.skipped_tags import SkippedTags
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import Cursor, full_mask
 from ledger.position import Position
-from magnetar.entry import EntryView
+from magnetar.entry import EntryView, Flag, indexes_of
 from magnetar.errors import InvalidFrame
 
 TURN_STEPS = 5_000
@@ -54,6 +57,7 @@ class FilteredLog:
         self._host = host
         self._wake = wake
         self.filter: MessageFilter | AnyFilter | None = None
+        self.skipped = SkippedTags()
         self._steps = TURN_STEPS
         self._entry: StoredEntry | None = None
         self._view: EntryView | None = None
@@ -117,10 +121,29 @@ class FilteredLog:
                 return None
             entry, unwanted = self._entry, self._unwanted
             assert entry is not None
+            if unwanted:
+                self._count_skipped(entry, unwanted)
             self._forget()
             self._host.acknowledge_skipped(entry, unwanted)
             if unwanted != full_mask(entry.count):
                 return entry
+
+    @property
+    def wanted_tags(self) -> frozenset[str]:
+        """The tags of the filter. Empty if it has none, or if consumers have different filters."""
+        return (isinstance(self.filter, MessageFilter) and self.filter.tags) or frozenset()
+
+    def _count_skipped(self, entry: StoredEntry, unwanted: int) -> None:
+        """Count the rejected messages, except those that were acknowledged before."""
+        view, acknowledged = self._view, self._host.cursor.mask(entry.first_ordinal, entry.count)
+        if view is None or not (mask := unwanted & ~entry.removed & ~acknowledged):
+            return
+        tags = Counter[str | None]()
+        with suppress(InvalidFrame):  # an expression may not have read the tags
+            if view.header.flags & Flag.TAGS:
+                tags.update(map(view.tag, indexes_of(mask)))
+        tags = tags or Counter({None: mask.bit_count()})
+        self.skipped.add(tags, entry.append_time_ms, self.wanted_tags)
 
     def _read(self) -> StoredEntry | None:
         entry = self.source.next()

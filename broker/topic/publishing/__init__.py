@@ -6,6 +6,7 @@
 - `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.
 - `resends`: answers a duplicate batch with the message ids of the original.
+- `duplicates`: counts dropped duplicates, and notices reused sequence ids.
 - `unordered_ids`: deduplicates producers whose sequence ids do not always increase.
 - `renumbering`: notices that such a producer numbers its messages anew.
 - `strict_ids`: checks the sequence numbers of idempotent producers.

@@ -31,6 +31,7 @@ from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.confirmations import Confirmations, Stored
 from broker.topic.publishing.delayed_intake import Intake, Verdict
+from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import Arrived, ProducerSession
 from broker.topic.publishing.publish_gate import PublishGate
@@ -174,6 +175,7 @@ class Publishing:
         self.confirmations = Confirmations(self._count_and_release)
         self.delayed = Intake(schedule, state.schedule, clock, self.confirmations.stored)
         self._renumbering = Renumbering(log, schedule, state)
+        self.duplicates = Duplicates(log, clock)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
         self._held_bytes = 0
@@ -613,6 +615,7 @@ class Publishing:
                 session, receipt, source, batch, header
             ):
                 self._counters.duplicate_batches += 1
+                self.duplicates.add(source, batch, header)
                 return
         except InvalidArgument as error:
             self._refuse(session, receipt, error)
@@ -676,6 +679,7 @@ class Publishing:
         self._storage.appended()
         if verdict is Verdict.KNOWN:
             self._counters.duplicate_batches += 1
+            self.duplicates.add(self.source_of(session, delayed=True), batch, header)
         elif self._tenant.max_storage_bytes and receipt.error is None:
             self._tenant.storage_bytes += len(batch)
 

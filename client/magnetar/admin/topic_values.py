@@ -219,6 +219,23 @@ class QuotaStats:
 
 
 @dataclass(frozen=True, slots=True)
+class SkippedTag:
+    """The messages with one tag that a subscription's filter has skipped.
+
+    Attributes:
+        tag: The first 128 characters of the tag. Empty for messages without a tag.
+        messages: Their number, since the broker loaded the topic or the filter's tags changed.
+        last_time_ms: The time when the last of them was stored, in milliseconds since the epoch.
+        resembles: A tag of the filter that differs only in case or separators, or empty.
+    """
+
+    tag: str
+    messages: int = 0
+    last_time_ms: int = 0
+    resembles: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class SubscriptionStats:
     """The statistics of a subscription.
 
@@ -261,6 +278,10 @@ class SubscriptionStats:
             milliseconds since the epoch. 0 if there is no backlog or the time is unknown.
         aborted_messages: The messages in the backlog whose transactions were aborted. They are
             never delivered, and leave the backlog when a consumer has passed them.
+        filtered_messages: The number of messages that the filter has skipped since the broker
+            loaded the topic.
+        skipped_tags: The first 20 tags of those messages in each partition, and those that resemble
+            a tag of the filter. Only administrators of the tenant get the former.
     """
 
     name: str
@@ -290,6 +311,8 @@ class SubscriptionStats:
     replicated: bool = False
     oldest_backlog_ms: int = 0
     aborted_messages: int = 0
+    filtered_messages: int = 0
+    skipped_tags: tuple[SkippedTag, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -487,6 +510,31 @@ class HoldStats:
 
 
 @dataclass(frozen=True, slots=True)
+class DuplicateStats:
+    """The messages of one producer that deduplication has confirmed without storing them.
+
+    Attributes:
+        producer_name: The producer's name.
+        messages: The number of dropped messages.
+        sequence_id: The sequence id of the last dropped batch.
+        highest_sequence_id: The highest sequence id that was stored at that time.
+        since_ms: The time of the first duplicate after that id was stored, in milliseconds since
+            the epoch.
+        last_time_ms: The time of the last duplicate.
+        payloads: `"different"` if a sampled duplicate had another payload than the stored message
+            with its sequence id, or else `"same"`. Empty if none could be compared.
+    """
+
+    producer_name: str
+    messages: int = 0
+    sequence_id: int = -1
+    highest_sequence_id: int = -1
+    since_ms: int = 0
+    last_time_ms: int = 0
+    payloads: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class TopicStats:
     """The current statistics of a topic.
 
@@ -536,6 +584,8 @@ class TopicStats:
         publishers: The first 100 connections of AMQP, MQTT and RocketMQ that have published to the
             topic. They share producers of the broker. None if there is no such producer, or the
             caller does not administer the tenant.
+        duplicates: The named producers that have sent duplicates in the last ten minutes, up to ten
+            per partition.
     """
 
     topic: str
@@ -572,6 +622,7 @@ class TopicStats:
     holds: tuple[HoldStats, ...] = ()
     queue: str = ""
     publishers: ConnectionList | None = None
+    duplicates: tuple[DuplicateStats, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -4290,6 +4290,8 @@ class SubscriptionStats(_message.Message):
     REPLICATED_FIELD_NUMBER: _builtins.int
     OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
     ABORTED_MESSAGES_FIELD_NUMBER: _builtins.int
+    FILTERED_MESSAGES_FIELD_NUMBER: _builtins.int
+    SKIPPED_TAGS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -4327,6 +4329,8 @@ class SubscriptionStats(_message.Message):
     """When the oldest message in the backlog was stored. 0 if unknown."""
     aborted_messages: _builtins.int
     """The part of the backlog whose transactions were aborted."""
+    filtered_messages: _builtins.int
+    """Skipped by the filter since the owner loaded the topic."""
     @_builtins.property
     def outgoing(self) -> Global___Traffic: ...
     @_builtins.property
@@ -4341,6 +4345,8 @@ class SubscriptionStats(_message.Message):
         the member furthest behind, and its other counts are sums.
         """
 
+    @_builtins.property
+    def skipped_tags(self) -> _containers.RepeatedCompositeFieldContainer[Global___SkippedTag]: ...
     def __init__(
         self,
         *,
@@ -4371,10 +4377,12 @@ class SubscriptionStats(_message.Message):
         replicated: _builtins.bool = ...,
         oldest_backlog_ms: _builtins.int = ...,
         aborted_messages: _builtins.int = ...,
+        filtered_messages: _builtins.int = ...,
+        skipped_tags: _abc.Iterable[Global___SkippedTag] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4606,6 +4614,7 @@ class TopicStats(_message.Message):
     MQTT_FIELD_NUMBER: _builtins.int
     HOLDS_FIELD_NUMBER: _builtins.int
     PUBLISHERS_FIELD_NUMBER: _builtins.int
+    DUPLICATES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -4680,6 +4689,10 @@ class TopicStats(_message.Message):
     def publishers(self) -> Global___ConnectionList:
         """The connections that share a producer of the broker."""
 
+    @_builtins.property
+    def duplicates(self) -> _containers.RepeatedCompositeFieldContainer[Global___DuplicateStats]:
+        """The named producers with recent duplicates."""
+
     def __init__(
         self,
         *,
@@ -4717,14 +4730,91 @@ class TopicStats(_message.Message):
         mqtt: Global___MqttStats | None = ...,
         holds: _abc.Iterable[Global___HoldStats] | None = ...,
         publishers: Global___ConnectionList | None = ...,
+        duplicates: _abc.Iterable[Global___DuplicateStats] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TopicStats: _TypeAlias = TopicStats  # noqa: Y015
+
+@_typing.final
+class DuplicateStats(_message.Message):
+    """The messages of one producer that deduplication has confirmed without storing them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PRODUCER_NAME_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    SEQUENCE_ID_FIELD_NUMBER: _builtins.int
+    HIGHEST_SEQUENCE_ID_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    LAST_TIME_MS_FIELD_NUMBER: _builtins.int
+    PAYLOADS_FIELD_NUMBER: _builtins.int
+    producer_name: _builtins.str
+    messages: _builtins.int
+    sequence_id: _builtins.int
+    """That of the last dropped batch."""
+    highest_sequence_id: _builtins.int
+    """The highest that was stored at that time."""
+    since_ms: _builtins.int
+    """The first duplicate after that id was stored."""
+    last_time_ms: _builtins.int
+    payloads: _builtins.str
+    """"same" as the stored ones, "different", or empty if unknown."""
+    def __init__(
+        self,
+        *,
+        producer_name: _builtins.str = ...,
+        messages: _builtins.int = ...,
+        sequence_id: _builtins.int = ...,
+        highest_sequence_id: _builtins.int = ...,
+        since_ms: _builtins.int = ...,
+        last_time_ms: _builtins.int = ...,
+        payloads: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["highest_sequence_id", b"highest_sequence_id", "last_time_ms", b"last_time_ms", "messages", b"messages", "payloads", b"payloads", "producer_name", b"producer_name", "sequence_id", b"sequence_id", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DuplicateStats: _TypeAlias = DuplicateStats  # noqa: Y015
+
+@_typing.final
+class SkippedTag(_message.Message):
+    """The messages with one tag that a subscription's filter has skipped."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TAG_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    LAST_TIME_MS_FIELD_NUMBER: _builtins.int
+    RESEMBLES_FIELD_NUMBER: _builtins.int
+    tag: _builtins.str
+    """Empty for messages without a tag."""
+    messages: _builtins.int
+    last_time_ms: _builtins.int
+    """When the last of them was stored."""
+    resembles: _builtins.str
+    """A tag of the filter that differs only in case or separators."""
+    def __init__(
+        self,
+        *,
+        tag: _builtins.str = ...,
+        messages: _builtins.int = ...,
+        last_time_ms: _builtins.int = ...,
+        resembles: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_time_ms", b"last_time_ms", "messages", b"messages", "resembles", b"resembles", "tag", b"tag"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SkippedTag: _TypeAlias = SkippedTag  # noqa: Y015
 
 @_typing.final
 class HoldStats(_message.Message):

@@ -1,4 +1,7 @@
-"""Hides the users and addresses in statistics from callers that may not list connections."""
+"""Hides the users and addresses in statistics from callers that may not list connections.
+
+The tags of skipped messages are hidden too, unless they only respell a tag of the filter.
+"""
 
 from __future__ import annotations
 
@@ -26,5 +29,6 @@ def subscription_without_clients(stats: SubscriptionStats) -> SubscriptionStats:
     return replace(
         stats,
         consumers=tuple(replace(one, client=None) for one in stats.consumers),
+        skipped_tags=tuple(one for one in stats.skipped_tags if one.resembles),
         members=tuple(map(subscription_without_clients, stats.members)),
     )

@@ -152,6 +152,10 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "created": when(stats.created_ms),
             "filter": stats.filter,
             "tags": stats.tags,
+            "skipped by the filter": stats.filtered_messages or "",
+            "skipped tags": ", ".join(
+                f"{one.tag!r} ({one.messages:,})" for one in stats.skipped_tags if one.tag
+            ),
             "backlog": stats.backlog_messages,
             "unacknowledged": stats.unacknowledged_messages,
             "to be redelivered": stats.redelivering_messages,

@@ -304,7 +304,8 @@ class OneEntry:
     ids=["property", "key"],
 )
 def test_what_takes_long_to_compare_is_gone_through_in_more_turns(columns: Columns) -> None:
-    host = SimpleNamespace(acknowledge_skipped=lambda _entry, _mask: None)
+    cursor = SimpleNamespace(mask=lambda _first, _count: 0)
+    host = SimpleNamespace(acknowledge_skipped=lambda _entry, _mask: None, cursor=cursor)
     turns = {}
     for name, pattern in (("plain", "%" + "a" * 250 + "b"), ("wild", "%_" + "a" * 250 + "b")):
         body = encode_prefix(Prefix(0, 1, 0)) + encode_batch(

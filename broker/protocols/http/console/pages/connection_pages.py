@@ -25,12 +25,13 @@ from broker.protocols.http.console.pages.tenant_choice import choose_tenant
 from broker.service.administration.clients.connections import COLUMNS, ConnectionFilter
 from broker.service.administration.clients.refusals import LIST_REFUSALS, is_visit
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
+from broker.topic.state.deduplication import AUTOMATIC_PREFIX
 from magnetar.admin.connection_values import ConnectionInfo
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import ProducerStats, TopicStats
 from magnetar.admin.values import Refusal
 from magnetar.errors import ResourceNotFound
-from metadata.brokers import AMQP
+from metadata.brokers import AMQP, GRPC, ROCKETMQ
 
 LIST: Final = "connections.list"
 REFUSALS_PER_PAGE: Final = 10
@@ -52,6 +53,8 @@ async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Lis
     rows = {(one.name, one.client): one for one in stats.producers}
     listed = {one.protocol for one in shared.connections} if shared else set()
     rows = {key: one for key, one in rows.items() if one.client or _protocol(one) not in listed}
+    if shared and ROCKETMQ in listed and not shared.unanswered:
+        rows = {key: one for key, one in rows.items() if not _is_of_gateway(one)}
     for one in shared.connections if shared else ():
         row = ProducerStats(one.client_id or one.id, 0, "shared", 0, -1, one.protocol, one.client)
         rows[row.name, row.client] = row
@@ -59,6 +62,11 @@ async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Lis
     listing = Listing("producers", rows.values(), call.query, columns, page_rows=page_rows)
     listing.unanswered = shared.unanswered if shared else {}
     return listing
+
+
+def _is_of_gateway(producer: ProducerStats) -> bool:
+    is_generated = producer.name.startswith(AUTOMATIC_PREFIX)
+    return is_generated and not producer.client and _protocol(producer) in ("", GRPC)
 
 
 def _protocol(producer: ProducerStats) -> str:

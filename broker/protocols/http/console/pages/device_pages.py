@@ -17,16 +17,20 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages.connection_pages import refusal_listing
 from broker.protocols.http.console.payloads import FORMATS
+from broker.service.administration.clients.refusals import LIST_REFUSALS
 from broker.service.administration.devices.local import DEVICES, SUBSCRIPTIONS
 from broker.service.doctor import device_rules
 from broker.service.doctor.findings import counted, short_name
 from magnetar.abridge import quoted
 from magnetar.admin.device_values import DeviceSubscription, DeviceSummary
 from magnetar.admin.pages import MAX_LIMIT, MAX_SEARCH_CHARACTERS, PageInfo, PageRequest
+from magnetar.admin.values import Refusal
 from magnetar.errors import InvalidArgument, MessageNotFound, ResourceNotFound
 from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import TopicName
+from metadata.brokers import MQTT
 
 
 def _name(call: Call) -> str:
@@ -68,7 +72,18 @@ async def _device(call: Call) -> Values:
         "subscriptions": subscriptions,
         "findings": [*device_rules.of_device(values["device"], call.broker.clock.wall_ms())],
         "may_close": await call.may("devices.close", resource),
+        "refusals": await _refusals(call, values["device"].summary, resource.tenant),
     }
+
+
+async def _refusals(call: Call, device: DeviceSummary, tenant: str) -> Listing[Refusal] | None:
+    """List what the device's user was refused in its topic. Return None without the permission."""
+
+    def is_own(one: Refusal) -> bool:
+        return (one.protocol, one.user, one.resource) == (MQTT, device.user, device.topic)
+
+    may_list = await call.may(LIST_REFUSALS, Resource(tenant))
+    return await refusal_listing(call, tenant, is_own) if may_list else None
 
 
 async def _topics_of_client(call: Call) -> list[str]:

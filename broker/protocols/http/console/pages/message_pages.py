@@ -7,7 +7,16 @@ from typing import Final
 from broker.access.rules import PRODUCE, SEARCH
 from broker.protocols.http.console.formats import parse_time
 from broker.protocols.http.console.listing import Listing
-from broker.protocols.http.console.page import TOPIC, Action, Call, Done, Page, Values, url
+from broker.protocols.http.console.page import (
+    SUBSCRIPTION,
+    TOPIC,
+    Action,
+    Call,
+    Done,
+    Page,
+    Values,
+    url,
+)
 from broker.protocols.http.console.payloads import FORMATS
 from broker.service.administration.search.values import SearchQuery
 from broker.service.gateway.values import PublishRequest
@@ -29,6 +38,17 @@ def _format(call: Call) -> str:
 async def _newest(call: Call) -> Values:
     messages = await call.administration.search.newest(call.topic, PAGE_MESSAGES, PREVIEW_BYTES)
     return {"messages": messages, "format": _format(call)}
+
+
+async def _backlog(call: Call) -> Values:
+    """Show the oldest messages of a subscription, or of the slowest member of a broadcast group."""
+    subscriptions, name = call.administration.topics.subscriptions, call.resource.subscription
+    stats, member = await subscriptions.stats(call.topic, name), ""
+    if stats.members:
+        stats = max(stats.members, key=lambda one: one.backlog_messages)
+        member = stats.name
+    messages = await subscriptions.peek(call.topic, name, PAGE_MESSAGES, member=member)
+    return {"stats": stats, "member": member, "messages": messages, "format": _format(call)}
 
 
 async def _search(call: Call) -> Values:
@@ -102,6 +122,7 @@ async def _publish(call: Call) -> Done:
 PAGES: Final = (
     Page("messages", SEARCH, _newest, TOPIC),
     Page("search", SEARCH, _search, TOPIC),
+    Page("backlog", "subscriptions.peek", _backlog, SUBSCRIPTION),
     Page("trace", "messages.trace", _trace, TOPIC),
     Page("publish", PRODUCE, _publish_form, TOPIC),
 )

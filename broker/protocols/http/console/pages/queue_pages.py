@@ -12,7 +12,7 @@ from broker.access.rules import CONSUME, PRODUCE, SEARCH, STATS, Resource
 from broker.features.queues.requests import publish_resource, queue_resource
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.topology import Topology
-from broker.features.queues.routing.values import MatchType, Queue, QueueRules
+from broker.features.queues.routing.values import SUBSCRIPTION, MatchType, Queue, QueueRules
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -63,6 +63,7 @@ async def _queue(call: Call) -> Values:
         "stats": stats,
         "findings": await _findings(call, stats) if await call.may(STATS, topic) else [],
         "may_search": await call.may(SEARCH, topic),
+        "may_peek": await call.may("subscriptions.peek", replace(topic, subscription=SUBSCRIPTION)),
         "may_publish": await call.may(PRODUCE, publish_resource(call.namespace, name)),
         "may_bind": is_shared and await call.may(CONSUME, resource),
         "may_purge": is_shared and await call.may("queues.purge", resource),

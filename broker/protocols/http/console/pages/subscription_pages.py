@@ -39,8 +39,11 @@ def _page(call: Call) -> str:
 async def _subscription(call: Call) -> Values:
     stats = await _stats(call)
     columns = {"name": lambda one: one.name, "backlog": lambda one: one.backlog_messages}
+    by_tag = {"tag": lambda one: one.tag, "messages": lambda one: one.messages}
     return {
         "stats": stats,
+        "may_peek": await call.may("subscriptions.peek", call.resource),
+        "skipped": Listing("skipped", stats.skipped_tags, call.query, by_tag, "-messages"),
         "transaction_in": id_named_in,
         "consumers": consumer_listing(call, ((stats.name, one) for one in stats.consumers)),
         "members": Listing("members", stats.members, call.query, columns),
