@@ -141,7 +141,9 @@ class FilteredLog:
         tags = Counter[str | None]()
         with suppress(InvalidFrame):  # an expression may not have read the tags
             if view.header.flags & Flag.TAGS:
-                tags.update(map(view.tag, indexes_of(mask)))
+                tag_at = view.tag if entry.picked else view.texts(Flag.TAGS).__getitem__
+                is_whole = mask == full_mask(entry.count)
+                tags.update(map(tag_at, range(entry.count) if is_whole else indexes_of(mask)))
         tags = tags or Counter({None: mask.bit_count()})
         self.skipped.add(tags, entry.append_time_ms, self.wanted_tags)
 
