@@ -72,7 +72,7 @@ from metadata.tenants import (
 )
 from metadata.topic_generations import GENERATION
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord, decode_topic, encode_topic
-from metadata.unloaded_state import UnloadedState
+from metadata.unloaded_state import Backlog, UnloadedState
 from metadata.users import (
     AccessKeyRecord,
     Password,
@@ -160,6 +160,18 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             unloaded=UnloadedState(
                 TOPIC.owner.epoch, 9, holds=(HoldStats("group", "g", 3, 1 << 40, False),),
                 oldest_uncompacted_ms=1 << 41, oldest_compacted_ms=1 << 39,
+            ),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "topic_unloaded": (
+        replace(
+            TOPIC,
+            unloaded=UnloadedState(
+                TOPIC.owner.epoch, 9, 1, 2, 30, (Backlog("s", 2, 1 << 40),),
+                (HoldStats("group", "g", 3, 1 << 40, False),),
+                totals=(("group", 5), ("mqtt_session", 1)),
+                hold_kinds=("group", "mqtt_session", "subscription"),
             ),
         ),
         encode_topic, decode_topic,
