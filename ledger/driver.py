@@ -294,14 +294,25 @@ class LedgerStore:
         An open ledger is readable up to its current LAC. Raises LedgerNotFound, or EntryUnknown if
         too few bookies respond.
         """
+        return await self._open(ledger_id, past_lac=False)
+
+    async def preview(self, ledger_id: LedgerId) -> ReadHandle:
+        """Like `open`, but up to the highest entry on any bookie. Use it only for reports.
+
+        This includes what a dead writer confirmed last, but also entries that a recovery may drop.
+        An entry after the LAC can be missing, and reading it then raises EntryNotFound.
+        """
+        return await self._open(ledger_id, past_lac=True)
+
+    async def _open(self, ledger_id: LedgerId, *, past_lac: bool) -> ReadHandle:
         metadata, version = await self._records.repository.get(ledger_id)
         last_entry = metadata.last_entry
         if metadata.state is not LedgerState.CLOSED:
-            last_entry = await self._confirmed(metadata)
+            last_entry = await self._confirmed(metadata, past_lac)
         return ReadHandle(self._records, self.range_reader, metadata, version, last_entry)
 
-    async def _confirmed(self, metadata: LedgerMetadata) -> EntryId:
-        """Return the highest LAC that the bookies of the last ensemble report.
+    async def _confirmed(self, metadata: LedgerMetadata, past_lac: bool) -> EntryId:
+        """Return the highest LAC, or entry, that the bookies of the last ensemble report.
 
         Enough bookies of every write set must respond, or this raises EntryUnknown. With fewer
         responses, a bookie that missed all adds could make the ledger look empty.
@@ -318,6 +329,8 @@ class LedgerStore:
         for slot, reply in enumerate(replies):
             if reply.status is Status.OK:
                 confirmed = max(confirmed, reply.last_add_confirmed)
+                if past_lac:
+                    confirmed = max(confirmed, reply.last_entry_id)
             if reply.status is Status.OK or reply.status in NEGATIVES:
                 coverage.add_response(slot)
         if not coverage.covered:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -18,9 +19,9 @@ from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.quorum import Quorums
 from ledger.topic_record import OwnedTopic
-from magnetar.errors import LedgerError, LedgerFenced
+from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced
 from magnetar.ids import EntryId, LedgerId
-from metadata.ledgers import STATE_PROPERTIES
+from metadata.ledgers import STATE_PROPERTIES, LedgerState
 from metadata.topics import TopicRecord
 
 REPLAY_ENTRIES: Final = 4096
@@ -86,6 +87,21 @@ class StateLog:
         """
         for ledger_id in state_ledgers:
             await _read_remaining(await ledgers.open(ledger_id), read)
+
+    @classmethod
+    async def preview(cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore) -> list[bytes]:
+        """Return the records that a recovery would probably find, without fencing their writer.
+
+        They include all confirmed ones, and maybe others, so they are only for reports (R15).
+        Raises LedgerNotFound or EntryUnknown.
+        """
+        read: ReadAhead = {}
+        for one in state_ledgers:
+            await _read_remaining(reader := await ledgers.open(one), read)
+            if reader.metadata.state is not LedgerState.CLOSED:
+                with suppress(EntryNotFound):  # nothing after a missing entry was confirmed
+                    await _read_remaining(await ledgers.preview(one), read)
+        return [record for records in read.values() for record in records]
 
     @property
     def pending_bytes(self) -> int:

@@ -1,7 +1,7 @@
 """Reads what features have stored in topics that no broker has loaded.
 
 The state ledger is read without fencing, so no broker becomes the topic's owner. After an owner's
-crash, its last changes may be missing until the topic is loaded again.
+crash, the result may include a last change that was not confirmed, and that the next owner drops.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from broker.service.monitoring.inventory import InventoryTopic, TopicInventory
 from broker.topic.state.record_format import RecordFormat
 from broker.topic.state.record_table import RecordTable
 from ledger.driver import LedgerStore
-from ledger.state_log import ReadAhead, StateLog
+from ledger.state_log import StateLog
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from metadata.topics import TopicRecord, TopicRepository
@@ -119,9 +119,8 @@ class StoredStates:
         self, topic: InventoryTopic, records: RecordFormat, summarize: Summarize[Summary]
     ) -> Summary:
         record, _ = await self._topics.get(topic.name)
-        read: ReadAhead = {}
-        await StateLog.read_ahead(record.state_ledgers, self._ledgers, read)
-        own = [x for ledger in read.values() for x in ledger if x[1:] and x[1] in records.readers]
+        stored = await StateLog.preview(record.state_ledgers, self._ledgers)
+        own = [one for one in stored if one[1:] and one[1] in records.readers]
         decoded: list[object] = []
         for start in range(0, len(own), RECORDS_PER_TURN):
             decoded += map(self._records.decode, own[start : start + RECORDS_PER_TURN])
