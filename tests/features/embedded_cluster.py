@@ -50,6 +50,7 @@ class Options:
     )
     access: AccessSettings = field(default_factory=AccessSettings)
     groups: GroupLimits = field(default_factory=GroupLimits)
+    amqp_port: int | None = None
     kafka_port: int | None = None
     mqtt_port: int | None = None
     rocketmq_port: int | None = None
@@ -189,6 +190,7 @@ class EmbeddedCluster:
                 limits=self._options.limits,
                 access=self._options.access,
                 groups=self._options.groups,
+                amqp_port=self._options.amqp_port,
                 kafka_port=self._options.kafka_port,
                 mqtt_port=self._options.mqtt_port,
                 rocketmq_port=self._options.rocketmq_port,

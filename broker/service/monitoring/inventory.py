@@ -58,6 +58,8 @@ class InventoryTopic:
     """The sizes in its record, which omit the ledgers that are being written."""
     owner: Owner | None = None
     """Its current or last owner."""
+    has_schedule: bool = False
+    """Whether it may have delayed or half messages."""
 
 
 @dataclass(eq=False, slots=True)
@@ -290,9 +292,10 @@ class TopicInventory:
             runs = [*record.schedule_runs, record.compaction.run, *record.compaction.owed.runs]
             in_log += sum(one.size_bytes for one in record.retained.runs)
             stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
-            self._set_known(
-                node.name, InventoryTopic(node.name, 0, unloaded, stored_bytes, record.owner)
+            topic = InventoryTopic(
+                node.name, 0, unloaded, stored_bytes, record.owner, record.has_schedule
             )
+            self._set_known(node.name, topic)
         names = [f"{node.name}-partition-{number}" for number in range(partitions)]
         self._set_children(node, names, self._topic_node)
 

@@ -76,6 +76,8 @@ class LocalTrace:
             scheduled_id.ledger_id, scheduled_id.entry_id, scheduled_id.batch_index
         )
         known, due = await topic.schedule.find(place)
+        if known is not None and known.state is State.CANCELLED:
+            return OwnerTrace(MessageTrace("cancelled"))
         if known is not None and is_held(known.mark.due_ms):
             warning = "a half message is hidden until its commit"
             return OwnerTrace(MessageTrace("delayed", warnings=(warning,)))
@@ -88,8 +90,6 @@ class LocalTrace:
                 topic.replication.trace(place),
             )
             return OwnerTrace(trace)
-        if known is not None and known.state is State.CANCELLED:
-            return OwnerTrace(MessageTrace("cancelled"))
         if known is not None and (found := await _find_fired(topic, place, known.mark)):
             entry, index = found
             if entry.removed >> index & 1:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from broker.access.context import acting_as
 from broker.api.half_messages import Decide, OverduePage
 from broker.api.requests import SYSTEM
 from broker.service.administration.routing import Routing
 from broker.service.broker import Broker
 from magnetar.admin.schedule_values import ScheduleOutcome
-from magnetar.errors import TopicNotFound
+from magnetar.errors import MessageNotFound, TopicNotFound
+from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
 
 
@@ -34,8 +37,7 @@ class RoutedHalfMessages:
         self._routing = routing
 
     async def decide(self, topic: TopicName, request: Decide) -> ScheduleOutcome:
-        partition = request.scheduled_id.partition
-        name = topic if partition < 0 else topic.with_partition(partition)
+        name = _partition_of(topic, request.scheduled_id)
         try:
             if name not in await self.partitions(topic):
                 return ScheduleOutcome.UNKNOWN
@@ -45,6 +47,17 @@ class RoutedHalfMessages:
                 )
         except TopicNotFound:
             return ScheduleOutcome.UNKNOWN
+
+    async def is_rolled_back(self, topic: TopicName, scheduled_id: ScheduledId) -> bool:
+        """Return whether the partition remembers a rollback of the message. It changes nothing."""
+        name = _partition_of(topic, scheduled_id)
+        with acting_as(SYSTEM), suppress(TopicNotFound, MessageNotFound):
+            if name in await self.partitions(topic):
+                found = await self._routing.at_owner(
+                    name, lambda owner, full: owner.inspection.trace(full, scheduled_id)
+                )
+                return found.trace.state == "cancelled"
+        return False
 
     async def partitions(self, topic: TopicName) -> list[TopicName]:
         """Return the topic's partitions, including those that drain, or else the topic itself."""
@@ -58,3 +71,7 @@ class RoutedHalfMessages:
                 )
         except TopicNotFound:
             return OverduePage()
+
+
+def _partition_of(topic: TopicName, scheduled_id: ScheduledId) -> TopicName:
+    return topic if scheduled_id.partition < 0 else topic.with_partition(scheduled_id.partition)

@@ -114,8 +114,9 @@ class LocalTransactions:
     async def part(self, wanted: TransactionFilter, page: PageRequest) -> Rows[OpenTransaction]:
         """Return this broker's rows that the current principal may see, up to the page's end."""
         broker, places, rows = self._broker, _Places(self._broker.access), []
-        unloaded = filter(_may_coordinate, await broker.stored_states.unloaded())
-        stored = await broker.stored_states.summaries(unloaded, records.FORMAT, _unfinished_in)
+        unloaded = await broker.stored_states.unloaded()
+        coordinators = filter(_may_coordinate, unloaded)
+        stored = await broker.stored_states.summaries(coordinators, records.FORMAT, _unfinished_in)
         by_topic, loaded = stored.by_topic, [x for x in broker.registry.all() if not x.closing]
         for topic in loaded:
             if may_be_internal(topic.name) and (feature := topic.features.get(Transactions)):
@@ -128,11 +129,20 @@ class LocalTransactions:
         problem = "" if broker.inventory.complete else STILL_LISTING
         if await places.visible(stored.unread):
             problem = "it has not read some unloaded coordinators yet"
+        for place in await places.visible(one.name for one in unloaded if one.has_schedule):
+            if wanted.has_namespace(place.namespace):  # `ScheduleScanner` loads it
+                problem = f"{place.topic} may have half messages, and is about to be loaded again"
         for topic in (one for one in loaded if one.schedule.count):
             try:
-                rows += await _half_messages(topic, wanted, places)
+                found = await _half_messages(topic, wanted, places)
             except MagnetarError as error:
                 problem = f"it cannot read the half messages of {topic.name}: {error}"
+                continue
+            if len(found) > MAX_HALF_MESSAGES:
+                problem = f"it lists only {MAX_HALF_MESSAGES:,} half messages of {topic.name}"
+            rows += (
+                x for x in found[:MAX_HALF_MESSAGES] if wanted.has_name(x.id, x.transactional_id)
+            )
         return COLUMNS.part(rows, page, {broker.settings.broker_id: problem} if problem else {})
 
 
@@ -181,11 +191,13 @@ async def _row_of(
 async def _half_messages(
     topic: Topic, wanted: TransactionFilter, places: _Places
 ) -> list[OpenTransaction]:
+    """Return one more than can be listed, if the topic has so many."""
     found = await places.visible([topic.name])
     if not found or not wanted.has_namespace(found[0].namespace):
         return []
     name = TopicName.parse(topic.name)
-    rows = (
+    undecided = await topic.schedule.half_messages.undecided(name.partition, MAX_HALF_MESSAGES + 1)
+    return [
         OpenTransaction(
             f"{name.base.local}@{one.scheduled_id}",
             found[0].namespace,
@@ -196,9 +208,8 @@ async def _half_messages(
             topics=(found[0].topic,),
             topic_count=1,
         )
-        for one in await topic.schedule.half_messages.undecided(name.partition, MAX_HALF_MESSAGES)
-    )
-    return [one for one in rows if wanted.has_name(one.id, one.transactional_id)]
+        for one in undecided
+    ]
 
 
 async def findings_of(

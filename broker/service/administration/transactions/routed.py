@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import asdict
 from typing import Final, cast
 
@@ -130,13 +129,17 @@ class TransactionAdministration:
     async def _roll_back(self, namespace: Resource, own_id: str) -> bool:
         """Return False if the topic does not know the half message."""
         local, _, place = own_id.rpartition("@")
-        outcome = ScheduleOutcome.UNKNOWN
-        with suppress(InvalidArgument):
+        try:
             topic = TopicName.parse(
                 f"persistent://{namespace.tenant}/{namespace.namespace}/{local}"
             )
             decide = Decide(ScheduledId.parse(place), Decision.ROLLBACK, {})
-            outcome = await self._half_messages.decide(topic.base, decide)
+        except InvalidArgument:
+            return False
+        # A rollback has the same outcome when it is repeated, because producers retry it.
+        if await self._half_messages.is_rolled_back(topic.base, decide.scheduled_id):
+            raise _already(own_id, Status.ABORTED)
+        outcome = await self._half_messages.decide(topic.base, decide)
         if outcome in (ScheduleOutcome.MOVED, ScheduleOutcome.DELIVERED):
             raise _already(own_id, Status.COMMITTED)
         return outcome is ScheduleOutcome.CANCELLED
