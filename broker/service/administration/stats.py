@@ -43,8 +43,8 @@ UNKNOWN = -1
 async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
     topic.holds.refresh()
-    await topic.backlogs.read_ages()
     duplicates = await topic.publishing.duplicates.stats()
+    holds = await topic.backlogs.read_stats()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
     fetched = Traffic() if topic.fetcher is None else topic.fetcher.traffic.read(now_s)
@@ -89,7 +89,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         draining=_draining(topic),
         groups=tuple(GroupStats(*one) for one in sorted(group_backlogs(topic).items())),
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
-        holds=topic.backlogs.stats(),
+        holds=holds,
         duplicates=duplicates,
         queue=queues.own.queue.name
         if (queues := topic.features.get(Queues)) and queues.own

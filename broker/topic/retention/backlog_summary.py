@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from broker.topic.compaction.compactor import Compactor
@@ -17,7 +18,6 @@ from broker.topic.retention.holds import (
     Hold,
     Holds,
 )
-from broker.topic.state.subscription_name import MAX_NAME_BYTES
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import MagnetarError
@@ -37,10 +37,8 @@ class _Behind(NamedTuple):
     hold: Hold
     start: int
     messages: int
-
-    @property
-    def key(self) -> tuple[str, str]:
-        return self.hold.kind.code, self.hold.name
+    key: tuple[str, str]
+    """The hold's kind and name."""
 
     def stats(self, oldest_ms: int) -> HoldStats:
         return HoldStats(*self.key, self.messages, oldest_ms, self.hold.keeps)
@@ -59,19 +57,29 @@ class BacklogSummary:
 
     async def read_ages(self) -> None:
         """Read the oldest message of each backlog whose start has moved, largest backlog first."""
+        await self._read_ages(self._behind())
+
+    async def read_stats(self) -> tuple[HoldStats, ...]:
+        """Do `read_ages` and then `stats`, with one pass over the holds if no age is missing."""
+        has_read = await self._read_ages(behind := self._behind())
+        return self._stats(self._behind() if has_read else behind)
+
+    async def _read_ages(self, behind: list[_Behind]) -> bool:
+        """Return whether it has read from the log, so that the backlogs may have changed."""
         times_ms = dict(self._oldest.values())
         starts = {
             one.key: one.start
-            for one in self._behind()
+            for one in behind
             if one.hold.kind not in (FIRST_SUBSCRIPTION, COMPACTION)  # nobody waits for these
         }
-        if not times_ms.keys() >= {*starts.values()}:
+        if has_read := not times_ms.keys() >= {*starts.values()}:
             with suppress(MagnetarError, TimeoutError):
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     for start in starts.values():
                         if start not in times_ms:
                             times_ms[start] = await self._owed.append_time_ms(start)
         self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
+        return has_read
 
     def oldest_ms(self, subscription: Subscription) -> int:
         """Return when the backlog's oldest message was stored, as of the last `read_ages`, or 0."""
@@ -80,8 +88,11 @@ class BacklogSummary:
 
     def stats(self) -> tuple[HoldStats, ...]:
         """Return the transactions and the backlogs, largest first, with the last read ages."""
+        return self._stats(self._behind())
+
+    def _stats(self, behind: list[_Behind]) -> tuple[HoldStats, ...]:
         found, counts = [], dict[str, int]()
-        for one in self._behind():
+        for one in behind:
             counts[one.key[0]] = count = counts.get(one.key[0], 0) + 1
             if count <= SHOWN_HOLDS:
                 found.append(one.stats(self._oldest.get(one.key, (0, 0))[1]))
@@ -120,15 +131,8 @@ class BacklogSummary:
     def _behind(self) -> list[_Behind]:
         holds = self._holds
         found = (
-            _Behind(one, holds.oldest_message(one), messages)
+            _Behind(one, holds.oldest_message(one), messages, (one.kind.code, one.name))
             for one in holds
             if (messages := holds.backlog_messages(one)) or one.kind is TRANSACTION
         )
-        return sorted(found, key=lambda one: -one.messages)
-
-
-def may_omit_backlogs(state: UnloadedState) -> bool:
-    """Return whether `unloaded_state` may have left the smallest backlogs out of its lists."""
-    names = (*(one.subscription for one in state.backlogs), *(one.name for one in state.holds))
-    size_bytes = sum(len(one.encode()) + BACKLOG_BYTES for one in names)
-    return size_bytes + MAX_NAME_BYTES + BACKLOG_BYTES > STORED_BYTES
+        return sorted(found, key=attrgetter("messages"), reverse=True)

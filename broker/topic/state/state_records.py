@@ -752,3 +752,7 @@ def in_parts(sources: Iterable[SourceProgress]) -> list[tuple[SourceProgress, ..
     if part:
         parts.append(tuple(part))
     return parts
+
+
+CHECKPOINT_READERS = {int(_Kind.CHECKPOINT): FORMAT.readers[_Kind.CHECKPOINT]}
+"""The part of `FORMAT.readers` for those who need only the end of the log."""

@@ -44,7 +44,7 @@ def fill(message: Any, value: Any) -> None:
             continue
         if write is None:
             setattr(message, name, found)
-        else:
+        elif found != ():
             write(message, found)
 
 
@@ -69,10 +69,15 @@ def _writers(kind: type[Any]) -> list[tuple[str, _Write | None]]:
 
 @cache
 def _readers(kind: type[Any]) -> list[tuple[str, _Read]]:
-    return [
-        (name, attrgetter(name) if hint in _SCALARS else partial(_read_field, name, hint))
-        for name, hint in _hints(kind).items()
-    ]
+    return [(name, _reader(name, hint)) for name, hint in _hints(kind).items()]
+
+
+def _reader(name: str, hint: Any) -> _Read:
+    if hint in _SCALARS:
+        return attrgetter(name)
+    if get_origin(hint) is tuple:  # most are empty in a long list
+        return lambda message: _read_field(name, hint, message) if getattr(message, name) else ()
+    return partial(_read_field, name, hint)
 
 
 def _fill_field(name: str, hint: Any, message: Any, found: Any) -> None:

@@ -213,7 +213,14 @@ def _with_groups(
     groups = {name: one for name, one in known.items() if one.members}
     for one in stats.groups:
         found = known.get(one.name) or GroupStats(one.name, state=EMPTY if is_complete else "")
-        groups[one.name] = replace(found, backlog_messages=one.backlog_messages)
+        groups[one.name] = GroupStats(  # faster than `replace`
+            one.name,
+            one.backlog_messages,
+            found.state,
+            found.members,
+            found.committed_ms,
+            found.rebalances,
+        )
     if (index := TopicName.parse(stats.topic).partition) >= 0:
         groups = {
             name: replace(one, members=tuple(x for x in one.members if index in x.partitions))

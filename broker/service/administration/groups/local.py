@@ -15,11 +15,12 @@ from broker.api.internal_topics import GROUP_TOPICS, may_be_internal
 from broker.features.groups.activity import repeated_departures
 from broker.features.groups.api import Commit
 from broker.features.groups.coordinator import Coordinator, topic_of
-from broker.features.groups.feature import Groups, group_backlogs, unloaded_group_backlogs
+from broker.features.groups.feature import Groups, group_backlogs
 from broker.features.groups.records import FORMAT, GroupRecord
 from broker.features.groups.store import GroupStore
 from broker.features.groups.views import CLASSIC, EMPTY, SHARE, STABLE, GroupView, view_of_share
 from broker.service.administration.clients.privacy import may_see_clients
+from broker.service.administration.groups.unloaded_lags import unloaded_lags
 from broker.service.administration.groups.values import (
     EARLIEST,
     OFFSET,
@@ -37,7 +38,6 @@ from broker.service.administration.paging import STILL_LISTING
 from broker.service.broker import Broker
 from broker.service.doctor import group_rules
 from broker.service.monitoring.usage import base_name
-from broker.topic.retention.backlog_summary import may_omit_backlogs
 from broker.topic.topic import Topic
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import GroupMemberStats, GroupStats
@@ -149,18 +149,8 @@ class LocalGroups:
                 )
 
     async def lags(self, prefix: str, with_subscriptions: bool) -> list[PartitionLags]:
-        broker, found, start = self._broker, list[PartitionLags](), PERSISTENT + prefix
-        unloaded = await broker.stored_states.unloaded()
-        async for listed in _in_turns(x for x in unloaded if x.name.startswith(start)):
-            if (state := listed.unloaded) is None:
-                found.append(PartitionLags(listed.name, False, False, {}, {}))
-            elif state.holds or state.backlogs:
-                backlogs = {
-                    x.subscription: x.messages for x in state.backlogs if with_subscriptions
-                }
-                is_complete, groups = not may_omit_backlogs(state), unloaded_group_backlogs(state)
-                if groups or backlogs or not is_complete:
-                    found.append(PartitionLags(listed.name, False, is_complete, groups, backlogs))
+        broker, start = self._broker, PERSISTENT + prefix
+        found = await unloaded_lags(broker.stored_states, start, with_subscriptions)
         async for topic in _in_turns(x for x in broker.registry.all() if x.name.startswith(start)):
             if not topic.closing and (with_subscriptions or topic.features.get(Groups)):
                 found.append(_loaded_lags(topic, with_subscriptions))
@@ -182,19 +172,19 @@ class LocalGroups:
             shows_hosts = await may_see_clients(self._broker.access, tenant)
             async for name in _in_turns(coordinator.names):
                 view, commits = coordinator.view(name), coordinator.commits(name)
-                for topic in (view.topics | {*map(topic_of_partition, commits)}) & by_name.keys():
-                    times_ms = (
-                        x.time_ms for x in commits.values() if topic_of_partition(x[0]) == topic
-                    )
+                times_ms = dict.fromkeys(view.topics, 0) if view.members else {}
+                for partition, commit in commits.items():
+                    topic = topic_of_partition(partition)
+                    times_ms[topic] = max(times_ms.get(topic, 0), commit.time_ms)
+                events = coordinator.activity.rebalances(name)
+                for topic in times_ms.keys() & by_name.keys():
                     by_name[topic].append(
                         GroupStats(
                             name,
                             state=view.state,
-                            members=_members_in(view, topic, shows_hosts),
-                            committed_ms=max(times_ms, default=0),
-                            rebalances=repeated_departures(
-                                coordinator.activity.rebalances(name), now_ms
-                            ),
+                            members=_members_in(view, topic, shows_hosts) if view.members else (),
+                            committed_ms=times_ms[topic],
+                            rebalances=repeated_departures(events, now_ms) if events else (),
                         )
                     )
         return [TopicGroups(topic, tuple(groups)) for topic, groups in found.items() if groups]

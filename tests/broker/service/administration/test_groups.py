@@ -230,17 +230,26 @@ async def test_the_list_is_paged_by_lag_and_loads_no_topic(shop):
 
 
 @extended
-async def test_a_lag_that_an_unloaded_topic_omits_is_marked(shop, monkeypatch):
+async def test_a_lag_that_an_unloaded_topic_omits_is_read_from_its_state(shop, monkeypatch):
     monkeypatch.setattr("broker.topic.retention.backlog_summary.STORED_BYTES", 1_500)
     await shop.commit("a" * 1_000, 0)
-    await shop.commit("b" * 1_000, 9)
+    await shop.commit("b" * 1_000, 1)
+    await shop.commit("c" * 1_000, 9)
+    await shop.commit("d" * 1_000, 10)
+    await shop.at_owner(lambda raw: raw.trim("t", 2))
+    expected = [(8, True), (8, True), (1, True), (0, True)]
 
     async def lags():
         return [(one.lag, one.is_lag_complete) for one in (await shop.groups.list()).groups]
 
-    await eventually(lags, [(10, True), (1, True)])
-    await shop.unload()
-    await eventually(lags, [(10, True), (0, False)])
+    await eventually(lags, expected)
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            "broker.service.administration.groups.unloaded_lags._stored_lags", lambda *_: None
+        )
+        await shop.unload()
+        await eventually(lags, [(8, True), *[(0, False)] * 3])
+    assert (await lags(), shop.loaded()) == (expected, [])
 
 
 @extended
