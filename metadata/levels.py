@@ -99,6 +99,8 @@ RELEASE_TIMES: Final = 13
 """The format version from which a topic stores when a transaction stopped hiding messages."""
 OPERATOR_ABORTS: Final = 13
 """The format version from which a broker aborts a transaction for an operator."""
+FEATURE_TRACES: Final = 13
+"""The format version from which a broker traces a message to groups, sessions and queues."""
 ENTRY_GROUPS: Final = 13
 """The format version from which bookies store several entries in one record."""
 CONVERTED_GROUPS: Final = 13

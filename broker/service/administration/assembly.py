@@ -176,7 +176,7 @@ def administration_of(
         subscribing,
         Patterns(store, broker.topic_subscriptions, clock),
         search,
-        RoutedTrace(routing, catalog, search, clock),
+        RoutedTrace(routing, catalog, search, broker.parts.leaders, clock),
         cluster,
         Diagnosis(
             broker,

@@ -49,7 +49,9 @@ def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
     if code in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
         return Unauthorized(text)
     if code is grpc.StatusCode.UNIMPLEMENTED:
-        return NotSupported(f"{text} (is this a Magnetar broker of this version?)")
+        return NotSupported(
+            f"{address} lacks this call; if it is a Magnetar broker of an older release, upgrade it"
+        )
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return OperationTimeout(text)
     if "http1.x" in text:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from broker.cluster.leaders import Leaders
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
@@ -21,6 +22,7 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
+from metadata.levels import FEATURE_TRACES
 
 DEAD_LETTERS_S: Final = 3.0
 """How long one trace searches dead-letter topics."""
@@ -31,8 +33,14 @@ _SETTLED: Final = ("acknowledged", "filtered")
 
 class RoutedTrace:
     def __init__(
-        self, routing: Routing, catalog: AdministeredCatalog, search: TopicSearch, clock: Clock
+        self,
+        routing: Routing,
+        catalog: AdministeredCatalog,
+        search: TopicSearch,
+        leaders: Leaders,
+        clock: Clock,
     ) -> None:
+        self._leaders = leaders
         self._routing = routing
         self._catalog = catalog
         self._search = search
@@ -55,6 +63,13 @@ class RoutedTrace:
                 f"message {message_id} of {name.full} never existed, or it was deleted after every"
                 " subscription had acknowledged it"
             )
+        owner = await self._leaders.leader_of(name) if trace.state == "stored" else None
+        if owner is not None and owner.level < FEATURE_TRACES:
+            warning = (
+                f"groups, MQTT sessions and copies in queues are missing: broker {owner.broker_id}"
+                " runs release 0.3 or older; upgrade it"
+            )
+            trace = replace(trace, warnings=(*trace.warnings, warning))
         return await ExchangeTrace(self._search, self._of_copy, self._clock).completed(
             trace, targets
         )

@@ -73,7 +73,12 @@ def _show(found: MessageTrace) -> None:
             }
             for one in (*found.subscriptions, *found.others)
         ]
-        table(rows, "no subscription, group or session gets it")
+        table(
+            rows,
+            "nobody is known to get it"
+            if found.warnings
+            else "no subscription, group or session gets it",
+        )
     for warning in found.warnings:
         typer.echo(f"warning: {warning}", err=True)
 
