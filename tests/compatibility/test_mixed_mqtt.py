@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
+from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -10,7 +13,10 @@ from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
+from magnetar.errors import ConnectionFailed, NotSupported, ResourceInUse
 from magnetar.runtime.network import Address
+from tests.broker.peers.sites import eventually
+from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
 
 pytestmark = pytest.mark.slow
@@ -22,7 +28,7 @@ def brokers(tmp_path):
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     environment = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
-    options = {"brokers": 1, "environment": environment, "mqtt": True}
+    options = {"brokers": 1, "environment": environment, "mqtt": True, "kafka": True}
     with ProcessCluster(tmp_path / "cluster", **options) as cluster:
         ports = {"broker-1": cluster.mqtt_ports["broker-1"], "new": free_port()}
         command = magnetar("broker", "--metadata", cluster.metadata_url, f"--port={free_port()}")
@@ -61,3 +67,76 @@ async def test_sessions_and_retained_messages_move_between_the_releases(brokers)
                     await successor.disconnect()
                 await other_device.publish("commands", payload, qos=2)
                 await other_device.disconnect()
+
+
+async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(brokers):
+    cluster, addresses = brokers
+    old = addresses["broker-1"]
+    async with Client(cluster.service_url) as at_old:
+        address = next(x.address for x in await at_old.admin.brokers.list() if x.broker_id == "new")
+        with pytest.raises(NotSupported, match="upgrade it"):
+            await at_old.admin.devices.list()
+    async with Client(f"magnetar://{address}") as client:
+        admin = client.admin
+
+        async def serve_at(owner: str, other: str) -> None:
+            async def is_drained() -> bool:
+                with suppress(ResourceInUse):  # until it knows that the owner has resumed
+                    await admin.brokers.drain(other)
+                    return True
+                return False
+
+            await admin.brokers.resume(owner)
+            await eventually(is_drained)
+
+        async def devices():
+            return [(x.client_id, x.backlog_messages) for x in (await admin.devices.list()).devices]
+
+        async def lags():
+            return [(x.name, x.lag) for x in (await admin.groups.list()).groups]
+
+        async def owner_of_topic() -> str:
+            with suppress(ConnectionFailed):
+                return (await admin.topics.stats("mqtt")).owner
+            return ""
+
+        async def has_group() -> bool:
+            return bool((await admin.topics.stats("mqtt")).groups)
+
+        await serve_at("new", "broker-1")
+        await (await client.create_producer("mqtt")).close()
+        await admin.topics.unload("mqtt")  # its `hold_kinds` has no sessions
+
+        await serve_at("broker-1", "new")
+        async with connected(old, "device", **PERSISTENT) as device:
+            await device.subscribe("a")
+            await device.disconnect()
+        async with connected(old) as publisher:
+            await publisher.publish("a", b"1", b"2", b"3")
+            await publisher.disconnect()
+        port = int(cluster.kafka_servers.rpartition(":")[2])
+        async with kafka.connected(Address(LOOPBACK, port)) as raw:
+            await eventually(partial(raw.commit, "g", "mqtt", 1), 0)
+        await eventually(has_group)
+        (last,) = await admin.messages.last_ids("mqtt")
+        assert "upgrade it" in (await admin.messages.trace("mqtt", last)).warnings[0]
+        with pytest.raises(NotSupported, match="upgrade it"):
+            await admin.devices.end_session("device")
+        for listed in (await admin.devices.list(), await admin.transactions.list()):
+            assert "upgrade it" in listed.page.unanswered["broker-1"]
+        assert not (await admin.schemas.subjects()).page.unanswered
+        cluster.kill("broker-1")  # or its link for MQTT clients would load the topic again
+        await asyncio.to_thread(cluster.restart, "broker-1")
+        await eventually(owner_of_topic, "broker-1")
+        await admin.topics.unload("mqtt")
+
+        await serve_at("new", "broker-1")
+        await eventually(devices, [("device", 3)])
+        await eventually(lags, [("g", 2)])
+        assert not (await admin.topics.get("mqtt")).owner
+
+        await admin.topics.stats("mqtt")
+        await admin.topics.unload("mqtt")  # with `totals` now
+        await serve_at("broker-1", "new")
+        async with connected(old, "device", **PERSISTENT) as device:
+            assert await device.payloads(3) == [b"1", b"2", b"3"]

@@ -17,9 +17,11 @@ from broker.features.groups.records import GroupPositioned
 from broker.service.administration.groups.values import PartitionLags
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.stored_states import StoredStates
-from broker.topic.state import offset_records
+from broker.topic.state import offset_records, transaction_records
 from broker.topic.state.offset_records import StartMoved
 from broker.topic.state.state_records import CHECKPOINT_READERS, Checkpoint
+from broker.topic.state.transaction_records import ParticipantRecord
+from broker.topic.state.transaction_state import TransactionState
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from metadata.topics import TopicRecord
@@ -27,7 +29,12 @@ from metadata.unloaded_state import UnloadedState
 
 TOPICS_PER_TURN: Final = 250
 _RECORDS: Final = records.FORMAT._replace(
-    readers={**records.FORMAT.readers, **offset_records.FORMAT.readers, **CHECKPOINT_READERS}
+    readers={
+        **records.FORMAT.readers,
+        **offset_records.FORMAT.readers,
+        **transaction_records.FORMAT.readers,
+        **CHECKPOINT_READERS,
+    }
 )
 
 
@@ -69,19 +76,29 @@ def _stored_lags(topic: TopicRecord, stored: Sequence[object]) -> dict[str, int]
     if (state := topic.unloaded) is None:
         return None
     start, end, offsets = 0, 0, dict[str, int]()
+    transactions = TransactionState()
     for record in stored:
         if isinstance(record, StartMoved):
             start = max(start, record.ordinal)
         elif isinstance(record, Checkpoint):  # unloading writes one at the end of the log
             end = max(end, record.next_ordinal)
+        elif isinstance(record, ParticipantRecord):
+            transactions.apply(record)
         elif isinstance(record, GroupPositioned):
             offsets[record.group] = record.offset
     listed = unloaded_group_backlogs(state)
     # The backlog quota may have evicted messages, but no omitted lag exceeds a listed one.
     largest = min(listed.values(), default=end)
+    aborted = transactions.aborted
+
+    def lag_from(first: int) -> int:
+        if (messages := topic.gaps.count(first, end)) == end - first:
+            return messages - aborted.count(first, end)
+        return messages and sum(topic.gaps.count(*one) for one in aborted.outside(first, end))
+
     lags = {
         name: min(lag, largest)
         for name, offset in offsets.items()
-        if offset != NO_OFFSET and (lag := topic.gaps.count(max(offset, start), end))
+        if offset != NO_OFFSET and (lag := lag_from(max(offset, start)))
     } | listed
     return lags if _total(state) in (None, sum(lags.values())) else None

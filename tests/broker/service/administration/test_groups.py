@@ -237,6 +237,10 @@ async def test_a_lag_that_an_unloaded_topic_omits_is_read_from_its_state(shop, m
     await shop.commit("c" * 1_000, 9)
     await shop.commit("d" * 1_000, 10)
     await shop.at_owner(lambda raw: raw.trim("t", 2))
+    async with client(shop.nodes[0], "boss") as boss:
+        producer = await boss.create_producer(f"{SALES}/t-partition-0")
+        await producer.send(b"aborted", transaction=(transaction := boss.transaction()))
+        await transaction.abort()
     expected = [(8, True), (8, True), (1, True), (0, True)]
 
     async def lags():
