@@ -58,12 +58,13 @@ def keeps_rebalancing(namespace: str, group: str, departures: Sequence[Rebalance
     else:
         reason += f" after {duration(last.member_age_ms / 1000)}"
         remedy = "find out why that program restarts or closes its consumer, and keep it open"
+    host = f" at {last.address}" if last.address else ""
     span_s = (last.time_ms - departures[-1].time_ms + departures[-1].member_age_ms) / 1000
     return Finding(
         WARNING,
         Code.GROUP_REBALANCING,
         f"consumer group {group!r} of {namespace} keeps rebalancing: member"
-        f" {last.client_id or last.member_id!r} at {last.address} {reason}",
+        f" {last.client_id or last.member_id!r}{host} {reason}",
         f"it has lost a member {len(departures)} times in {duration(span_s)}; each time partitions"
         " wait, and uncommitted messages are delivered again",
         remedy,

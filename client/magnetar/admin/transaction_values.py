@@ -17,7 +17,8 @@ class OpenTransaction:
         protocol: `grpc` (the SDK), `pulsar`, `kafka` or `rocketmq`.
         state: `open`, or `committing` or `aborting` until all its topics have the decision.
         transactional_id: The id of Kafka's producer, or that of RocketMQ's message, or empty.
-        user: The role that began it. Empty without access control, and for a half message.
+        user: The role that began it. Empty without access control, for a half message, and if the
+            caller does not administer a tenant that it uses.
         begun_ms: When it began, in milliseconds since the epoch.
         timeout_ms: How long it may stay open. 0 for a half message, which has no timeout.
         topics: The full names of the first 20 topics in which it publishes or acknowledges.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -177,6 +178,9 @@ class LocalGroups:
                     topic = topic_of_partition(partition)
                     times_ms[topic] = max(times_ms.get(topic, 0), commit.time_ms)
                 events = coordinator.activity.rebalances(name)
+                departures = repeated_departures(events, now_ms) if events else ()
+                if departures and not shows_hosts:
+                    departures = tuple(replace(one, address="") for one in departures)
                 for topic in times_ms.keys() & by_name.keys():
                     by_name[topic].append(
                         GroupStats(
@@ -184,7 +188,7 @@ class LocalGroups:
                             state=view.state,
                             members=_members_in(view, topic, shows_hosts) if view.members else (),
                             committed_ms=times_ms[topic],
-                            rebalances=repeated_departures(events, now_ms) if events else (),
+                            rebalances=departures,
                         )
                     )
         return [TopicGroups(topic, tuple(groups)) for topic, groups in found.items() if groups]

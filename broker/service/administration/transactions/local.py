@@ -19,6 +19,7 @@ from broker.features.transactions.api import PULSAR_NAMESPACE
 from broker.features.transactions.feature import Transactions
 from broker.features.transactions.records import CoordinatorRecord
 from broker.features.transactions.store import TransactionStore, Unfinished
+from broker.service.administration.clients.privacy import may_see_clients
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows
 from broker.service.broker import Broker
 from broker.service.doctor import transaction_rules
@@ -79,6 +80,7 @@ class _Place(NamedTuple):
     namespace: str
     topic: str
     stores_groups: bool
+    shows_users: bool
 
 
 class _Places:
@@ -102,7 +104,12 @@ class _Places:
     async def _place(self, name: TopicName) -> _Place | None:
         if not await self._access.allows(require_principal(), STATS, Resource.of(name)):
             return None
-        return _Place(f"{name.tenant}/{name.namespace}", name.full, name.local in GROUP_TOPICS)
+        return _Place(
+            f"{name.tenant}/{name.namespace}",
+            name.full,
+            name.local in GROUP_TOPICS,
+            await may_see_clients(self._access, name.tenant),
+        )
 
 
 class LocalTransactions:
@@ -179,7 +186,7 @@ async def _row_of(
         "kafka" if info.transactional_id else "pulsar" if is_pulsars else "grpc",
         _STATES[transaction.status],
         info.transactional_id,
-        info.role,
+        info.role if any(one.shows_users for one in ranked) else "",
         info.begun_ms,
         info.timeout_ms,
         tuple(topics[:SHOWN_TOPICS]),

@@ -413,6 +413,22 @@ async def test_doctor_tells_a_dead_group_from_a_stuck_partition(shop, monkeypatc
 
 
 @extended
+async def test_a_producer_is_not_told_the_hosts_of_members_that_have_left(shop):
+    await shop.commit("g", 6, 1)
+    for _ in range(5):
+        _, member_id = await shop.join("g")
+        await shop.raw.call(groups.LeaveGroupRequest("g", member_id), 1)
+
+    assert "127.0.0.1" in repr((await shop.admin.topics.stats(f"{SALES}/t")).groups)
+    async with client(shop.nodes[0], "app") as app:
+        [group] = (await app.admin.topics.stats(f"{SALES}/t")).groups
+        findings = await app.admin.diagnose(f"{SALES}/t")
+
+    assert group.rebalances
+    assert "127.0.0.1" not in repr((group, findings))
+
+
+@extended
 async def test_doctor_names_a_missing_topic_until_it_is_created(shop):
     member = {raw: ShareMember(raw.call, "m", "workers") for raw in shop.raws}
     await shop.at_owner(lambda raw: member[raw].heartbeat("ordres"))

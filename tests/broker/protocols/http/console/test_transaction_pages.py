@@ -287,7 +287,9 @@ async def test_a_tenant_sees_and_aborts_only_its_own(all_ports: World) -> None:
         assert (found.page.total, shared.protocol, alone.protocol) == (2, "grpc", "pulsar")
         assert tenant_of(foreign) not in repr(found) and alone.topics == (own,)
         assert await listed(boss, tenant=tenant_of(foreign)) == ()
-        assert len(await listed(consumer)) == 2
+        assert (shared.user, alone.user) == ("root", "root")
+        assert [one.user for one in await listed(consumer)] == ["", ""]
+        assert await listed(consumer, page=PageRequest("root")) == ()
         with pytest.raises(Unauthorized):
             await consumer.admin.transactions.abort(alone.id, namespace=namespace)
         with pytest.raises(Unauthorized, match="ask a superuser"):
