@@ -79,6 +79,16 @@ def check_page(pattern: str, page_size: int) -> re.Pattern[str] | None:
     return re.compile(fnmatch.translate(pattern))
 
 
+def check_scope(tenant: str, namespace: str) -> None:
+    """Check the optional tenant and tenant/namespace that narrow a list. Raises InvalidArgument."""
+    if tenant:
+        check_name(tenant, "tenant")
+    if namespace and tenant not in ("", split_namespace(namespace)[0]):
+        raise InvalidArgument(
+            f"the namespace {namespace} is not in the tenant {tenant!r}; give only one of them"
+        )
+
+
 def split_namespace(namespace: str) -> tuple[str, str]:
     """Split "tenant/namespace" into its two names. Raises InvalidArgument."""
     tenant, separator, name = namespace.partition("/")

@@ -16,6 +16,7 @@ from broker.schemas.confluent.conversion import text_of as registered_text
 from broker.schemas.confluent.names import checked_subject, resource_of, topic_of
 from broker.schemas.confluent.subjects import CONCURRENT_READS, Subjects
 from broker.schemas.files import SchemaFile
+from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import Columns
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
@@ -24,7 +25,7 @@ from magnetar.admin.schema_values import SchemaDiff, SchemaSubject, SubjectList
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.schema_info import SchemaInfo, SchemaVersion
-from magnetar.topic import TopicName, check_name
+from magnetar.topic import TopicName
 from metadata.schemas import SchemaHistory, SchemaRepository, Subject, subject_of
 from metadata.tenants import NamespaceRepository, TenantRepository
 
@@ -128,11 +129,9 @@ class SchemaAdministration:
         return SubjectList(tuple(rows), info)
 
     async def _namespaces(self, tenant: str, namespace: str) -> Sequence[Resource]:
+        check_scope(tenant, namespace)
         if namespace:
-            named = namespace_resource(namespace)
-            return [named] if tenant in ("", named.tenant) else []
-        if tenant:
-            check_name(tenant, "tenant")
+            return [namespace_resource(namespace)]
         tenants = [tenant] if tenant else await TenantRepository(self._store).list()
         repository = NamespaceRepository(self._store)
         return [Resource(one, name) for one in tenants for name in await repository.list(one)]

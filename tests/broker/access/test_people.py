@@ -107,6 +107,21 @@ async def test_connections_are_searched_and_sorted_by_rate_across_brokers(it):
 
 
 @extended
+async def test_all_lists_check_their_tenant_and_namespace_alike(it):
+    admin = it.root
+    lists = admin.groups.list, admin.queues.summaries, admin.devices.list, admin.transactions.list
+    for listed in (*lists, admin.schemas.subjects):
+        assert (await listed(tenant="shop", namespace=SALES)).page.total == 0
+        with pytest.raises(InvalidArgument, match="bank/vault is not in the tenant 'shop'"):
+            await listed(tenant="shop", namespace="bank/vault")
+        for wrong in ({"tenant": SALES}, {"namespace": "shop"}):
+            with pytest.raises(InvalidArgument):
+                await listed(**wrong)
+    shown = await command(it, "admin queues list --tenant shop --namespace bank/vault")
+    assert "bank/vault is not in the tenant 'shop'" in str(shown.exception)
+
+
+@extended
 async def test_a_brokers_samples_measure_the_rates_of_its_connections(it):
     broker = it.nodes[0].broker
     one = broker.connections.add("mqtt", Address("10.0.0.1", 1), None, is_encrypted=False)

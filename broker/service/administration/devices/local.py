@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from broker.access.context import require_principal
-from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.internal_topics import is_reserved
 from broker.features.mqtt.devices import (
     CONNECTED,
@@ -21,6 +21,7 @@ from broker.features.mqtt.devices import (
 )
 from broker.features.mqtt.feature import MQTT_SESSION, Mqtt
 from broker.features.mqtt.state.session import MqttSession
+from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import STILL_LISTING, Columns
 from broker.service.broker import Broker
 from broker.service.doctor.device_rules import is_suspect, is_troubled, of_device, of_history
@@ -83,7 +84,7 @@ class LocalDevices:
         self, page: PageRequest, *, tenant: str, namespace: str, topic: str, state: str
     ) -> DeviceList:
         """List the sessions of the loaded topics, and of this broker's share of the others."""
-        check_listing(page, namespace, state)
+        check_listing(page, tenant, namespace, state)
         broker, scope = (
             self._broker,
             Resource.named(tenant=tenant, namespace=namespace, topic=topic),
@@ -212,11 +213,10 @@ class LocalDevices:
         return coordinator
 
 
-def check_listing(page: PageRequest, namespace: str, state: str) -> None:
-    """Raise InvalidArgument for an unknown column or state, or a malformed namespace."""
+def check_listing(page: PageRequest, tenant: str, namespace: str, state: str) -> None:
+    """Raise InvalidArgument for an unknown column or state, or a wrong tenant or namespace."""
     DEVICES.check(page)
-    if namespace:
-        namespace_resource(namespace)
+    check_scope(tenant, namespace)
     if state not in ("", *STATES):
         raise InvalidArgument(f"unknown state {quoted(state)}; use one of {', '.join(STATES)}")
 

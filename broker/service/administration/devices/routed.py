@@ -41,7 +41,7 @@ class DeviceAdministration:
         topic: str = "",
         state: str = "",
     ) -> DeviceList:
-        check_listing(page, namespace, state)
+        check_listing(page, tenant, namespace, state)
         parts, silent = await self._routing.at_every_broker(
             lambda broker, _: broker.devices.list(
                 page, tenant=tenant, namespace=namespace, topic=topic, state=state

@@ -20,7 +20,7 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
-from broker.service.administration.listing import split_namespace
+from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import Columns, reasons_of
 from broker.service.administration.routing import Owner, Routing
 from broker.service.broker import Broker
@@ -28,9 +28,9 @@ from broker.service.monitoring.usage import base_name
 from magnetar.admin.group_values import GroupList, GroupSummary
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import GroupStats, TopicStats
-from magnetar.errors import InvalidArgument, InvalidTopicName, MagnetarError, TopicNotFound
+from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.topic import TopicName, check_name
+from magnetar.topic import TopicName
 from metadata.brokers import KAFKA
 
 MEMBERS_TIMEOUT_S: Final = 1.0
@@ -72,7 +72,8 @@ class GroupListing:
         A lag is a sum over brokers, so each broker sends all its rows, and they are sorted here.
         """
         COLUMNS.check(page)
-        prefix = _prefix(tenant, namespace)
+        check_scope(tenant, namespace)
+        prefix = f"{namespace or tenant}/" if namespace or tenant else ""
 
         async def coordinated(owner: Owner, name: str) -> tuple[str, CoordinatedGroups]:
             return name, await owner.inspection.groups.coordinated(prefix)
@@ -153,18 +154,6 @@ class GroupListing:
                 ):
                     return True
         return False
-
-
-def _prefix(tenant: str, namespace: str) -> str:
-    if namespace:
-        if tenant not in ("", split_namespace(namespace)[0]):
-            raise InvalidArgument(
-                f"{namespace} is no namespace of the tenant; give only one of them"
-            )
-        return f"{namespace}/"
-    if tenant:
-        check_name(tenant, "tenant")
-    return tenant and f"{tenant}/"
 
 
 def _current(reports: Iterable[Report]) -> list[Report]:

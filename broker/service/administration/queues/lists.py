@@ -19,7 +19,7 @@ from broker.features.queues.exchanges.unroutable import MAX_KEYS
 from broker.features.queues.routing.names import queue_name, queue_topic
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
-from broker.service.administration.listing import split_namespace
+from broker.service.administration.listing import check_scope, split_namespace
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows, reasons_of
 from broker.service.administration.queues.exchanges import queue_info
 from broker.service.administration.queues.local import QueueFigures
@@ -31,9 +31,9 @@ from broker.service.doctor import queue_rules
 from magnetar.admin.exchange_values import QueueSummary, UnroutableList, UnroutableMessages
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.pages import PageRequest
-from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound
+from magnetar.errors import ConnectionFailed, ResourceNotFound
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.topic import TopicName, check_name
+from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration
 
@@ -76,16 +76,13 @@ class QueueLists:
         Raises NotPermitted or ResourceNotFound for a namespace that is named.
         """
         principal, access = require_principal(), self._broker.access
+        check_scope(tenant, namespace)
         if namespace:
             parts = split_namespace(namespace)
-            if tenant not in ("", parts[0]):
-                raise InvalidArgument(f"{namespace} is in another tenant; give only one of them")
             await access.check(principal, LIST, Resource(*parts))
             await self._tenants.get_namespace(*parts)
             return [namespace]
-        if tenant := tenant or principal.tenant:
-            check_name(tenant, "tenant")
-        found = []
+        tenant, found = tenant or principal.tenant, []
         for name in (tenant,) if tenant else await self._tenants.list_tenants():
             with suppress(ResourceNotFound):
                 for one in await self._tenants.list_namespaces(name):

@@ -11,6 +11,7 @@ from broker.api.half_messages import Decide, Decision
 from broker.api.requests import SYSTEM, NotPermitted
 from broker.api.transactions import Status, id_in
 from broker.features.transactions.api import PULSAR_NAMESPACE, TransactionHandle
+from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import Rows
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.transactions.half_messages import RoutedHalfMessages
@@ -34,7 +35,7 @@ from magnetar.errors import (
     TransactionNotFound,
 )
 from magnetar.scheduled_id import ScheduledId
-from magnetar.topic import TopicName, check_name
+from magnetar.topic import TopicName
 
 _HALF_MESSAGE: Final = "@scheduled:"
 
@@ -53,10 +54,7 @@ class TransactionAdministration:
     ) -> TransactionList:
         """Return a page, or with `only_here` this broker's rows up to the end of the page."""
         COLUMNS.check(page)
-        if wanted.namespace:
-            namespace_resource(wanted.namespace)
-        if wanted.tenant:
-            check_name(wanted.tenant, "tenant")
+        check_scope(wanted.tenant, wanted.namespace)
         if only_here:
             return TransactionList(*await self._here.part(wanted, page))
 

@@ -54,7 +54,8 @@ def list_queues(
     magnetar admin queues list --all-namespaces --sort=-ready --limit 10
     """
     page = PageRequest(search, sort, offset, MAX_LIMIT if limit is None else limit)
-    namespace = "" if all_namespaces or tenant else namespace
+    if all_namespaces or (tenant and namespace == "public/default"):
+        namespace = ""
     with administration(url) as admin:
         try:
             found = admin.queues.summaries(page, tenant=tenant, namespace=namespace)
