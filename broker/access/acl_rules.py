@@ -61,7 +61,7 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
         " subscriptions.peek",
     ),
     **_each(AclRule(DESCRIBE, DESCRIBE), "subscriptions.list subscriptions.stats"),
-    "groups.describe": AclRule(DESCRIBE),
+    "groups.get": AclRule(DESCRIBE),
     "groups.reset": AclRule(READ),
     "groups.delete": AclRule(DELETE),
     "subscriptions.delete": AclRule(READ, DELETE),

@@ -149,7 +149,7 @@ RULES: Final[Mapping[str, Need]] = {
     "subscriptions.expire": Need.CONSUME,
     "subscriptions.peek": Need.CONSUME,
     "groups.list": Need.ROLE,  # it shows the groups that the role may describe
-    "groups.describe": Need.CONSUME,
+    "groups.get": Need.CONSUME,
     "groups.reset": Need.CONSUME,
     "groups.delete": Need.CONSUME,
     "messages.get": Need.CONSUME,

@@ -11,6 +11,7 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl
+from magnetar.admin.pages import PageRequest
 from magnetar.errors import NotSupported
 
 pytestmark = pytest.mark.slow
@@ -49,9 +50,9 @@ async def test_what_the_older_broker_would_ignore_is_refused(new_url):
 
 async def test_the_older_broker_is_named_among_connections_and_still_lists_refusals(new_url):
     async with Client(new_url) as client:
-        found = await client.admin.connections.list(search="any", sort="-in")
+        found = await client.admin.connections.list(page=PageRequest("any", "-in"))
 
-        (reason,) = found.unanswered.values()
+        (reason,) = found.page.unanswered.values()
         assert "release 0.3" in reason
         assert await client.admin.access.refusals(tenant="public") == ()
         for number in range(8):  # some get the older owner

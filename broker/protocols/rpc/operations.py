@@ -180,7 +180,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "ListCoordinatedGroups": "groups.list",
     "ListGroupLags": "groups.list",
     "ListTopicGroups": "groups.list",
-    "DescribeGroup": "groups.describe",
+    "GetGroup": "groups.get",
     "PreviewGroupReset": "groups.reset",
     "ResetGroup": "groups.reset",
     "DeleteGroup": "groups.delete",

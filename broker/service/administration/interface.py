@@ -110,11 +110,11 @@ class DeviceOperations(Protocol):
     """Operations on MQTT sessions and retained messages; see `magnetar.admin.devices.Devices`."""
 
     async def list(
-        self, page: PageRequest, *, tenant: str, namespace: str, topic: str, state: str
+        self, *, tenant: str, namespace: str, topic: str, state: str, page: PageRequest
     ) -> DeviceList:
         """List the sessions. One broker returns its own, from the first to the end of the page."""
 
-    async def get(self, client_id: str, page: PageRequest, *, topic: str) -> Device: ...
+    async def get(self, client_id: str, *, topic: str, page: PageRequest) -> Device: ...
 
     async def disconnect(self, client_id: str, *, topic: str) -> None: ...
 

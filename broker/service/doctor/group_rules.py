@@ -68,7 +68,7 @@ def keeps_rebalancing(namespace: str, group: str, departures: Sequence[Rebalance
         f"it has lost a member {len(departures)} times in {duration(span_s)}; each time partitions"
         " wait, and uncommitted messages are delivered again",
         remedy,
-        magnetar("admin groups describe", group, namespace=namespace),
+        magnetar("admin groups get", group, namespace=namespace),
         subject=Subject(KIND, namespace, group),
     )
 
@@ -135,7 +135,7 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
         f"consumer group {group.name!r} of {short_name(lag.topic.full)} is"
         f" {counted(hold.backlog_messages, 'message')} and {age} behind"
     )
-    command = magnetar("admin groups describe", group.name, namespace=namespace)
+    command = magnetar("admin groups get", group.name, namespace=namespace)
     is_committing = group.committed_ms > now_ms - LAGGING_S * 1000
     readers = [one for one in group.members if not {*one.partitions}.isdisjoint(lag.partitions)]
     if not group.state:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from magnetar.admin.access_values import AccessExplanation, AccessQuestion
 from magnetar.admin.codec import fill, page_message, read
-from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.role_values import RoleAccess, RoleList
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import Refusal, RevokedToken
@@ -85,29 +85,18 @@ class Access:
         )
         return tuple(read(Refusal, one) for one in reply.refusals)
 
-    async def roles(
-        self,
-        *,
-        tenant: str = "",
-        search: str = "",
-        sort: str = "",
-        offset: int = 0,
-        limit: int = DEFAULT_LIMIT,
-    ) -> RoleList:
+    async def roles(self, *, tenant: str = "", page: PageRequest | None = None) -> RoleList:
         """List the stored users, and the other roles and groups that permissions name.
 
         Args:
             tenant: Only this tenant's users, and the roles with a permission in it.
-            search: Text in the role.
-            sort: `role` (the default), `stored` or `permissions`. A leading `-` means descending.
-            offset: The number of roles to skip, up to 20,000.
-            limit: The maximum number of roles, up to 1,000.
+            page: The rows to return. It searches the role, and sorts by `role`, `stored` or
+                `permissions`.
 
         Returns:
             One page.
         """
-        page = page_message(PageRequest(search, sort, offset, limit))
-        request = pb.ListRolesRequest(tenant=tenant, page=page)
+        request = pb.ListRolesRequest(tenant=tenant, page=page_message(page or PageRequest()))
         return read(RoleList, await invoke(self._transport, "ListRoles", request, pb.RolesReply))
 
     async def permissions_of(self, user: str, *, tenant: str = "") -> RoleAccess:

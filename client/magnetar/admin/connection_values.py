@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from magnetar.admin.pages import PageInfo
+
 
 @dataclass(frozen=True, slots=True)
 class ClientInfo:
@@ -95,17 +97,13 @@ class ConnectionList:
 
     Attributes:
         connections: The connections.
-        next_after: The argument `after` for the next page. Empty on the last page, and with `sort`.
-        unanswered: For each broker whose connections are missing, its id and the reason.
-        total: The number of connections that match the filters, and follow `after`.
-        matching: How many of them match the search.
+        page: The size of the list after `after`, and the brokers whose connections are missing.
+        next_after: The argument `after` for the next page. Empty on the last page, and if sorted.
     """
 
     connections: tuple[ConnectionInfo, ...]
-    next_after: str
-    unanswered: Mapping[str, str]
-    total: int = 0
-    matching: int = 0
+    page: PageInfo
+    next_after: str = ""
 
 
 @dataclass(frozen=True, slots=True)

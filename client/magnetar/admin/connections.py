@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from magnetar.admin.codec import read
+from magnetar.admin.codec import page_message, read
 from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
-from magnetar.admin.pages import DEFAULT_LIMIT, MAX_LIMIT, PageRequest
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
-
-
-def check_limit(limit: int) -> None:
-    """Raise InvalidArgument unless `limit` is a valid size of a page of connections."""
-    if type(limit) is not int or not 1 <= limit <= MAX_LIMIT:
-        raise InvalidArgument(f"invalid limit {limit!r}; use 1 to {MAX_LIMIT:,}")
 
 
 class Connections:
@@ -35,11 +29,8 @@ class Connections:
         protocol: str = "",
         topic: str = "",
         published_topic: str = "",
-        limit: int = DEFAULT_LIMIT,
+        page: PageRequest | None = None,
         after: str = "",
-        search: str = "",
-        sort: str = "",
-        offset: int = 0,
     ) -> ConnectionList:
         """List the connections at all brokers that match all given filters.
 
@@ -50,29 +41,23 @@ class Connections:
                 several with commas between them.
             topic: A topic that the connections have published to or consumed from.
             published_topic: A topic that they have published to.
-            limit: The maximum number of connections to return, up to 1,000.
-            after: The `next_after` of the previous page.
-            search: Text in the id, protocol, user, address, client, namespace or topics.
-            sort: `id` (the default), `protocol`, `user`, `address`, `client`, `since`, or a rate:
-                `in`, `out`, `bytes_in` or `bytes_out`. A leading `-` means descending.
-            offset: The number of connections to skip, up to 20,000.
+            page: The rows to return. It searches the id, protocol, user, address, client, namespace
+                and topics. It sorts by `id`, `protocol`, `user`, `address`, `client`, `since`, or a
+                rate: `in`, `out`, `bytes_in` or `bytes_out`.
+            after: The `next_after` of the previous page. Unlike an offset, it has no maximum, and
+                skips no connection when others end.
 
         Returns:
             One page, and the brokers that did not respond or run a release before this call.
         """
-        check_limit(limit)
-        page = PageRequest(search, sort, offset, limit)
         request = pb.ListConnectionsRequest(
             tenant=tenant,
             user=user,
             protocol=protocol,
             used_topic=topic and full(topic),
             published_topic=published_topic and full(published_topic),
-            limit=limit,
+            page=page_message(page or PageRequest()),
             after=after,
-            search=page.search,
-            sort=page.sort,
-            offset=page.offset,
         )
         reply = await invoke(self._transport, "ListConnections", request, pb.ConnectionsReply)
         return read(ConnectionList, reply)

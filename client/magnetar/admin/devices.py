@@ -25,23 +25,23 @@ class Devices:
 
     async def list(
         self,
-        page: PageRequest | None = None,
         *,
         tenant: str = "",
         namespace: str = "",
         topic: str = "",
         state: str = "",
+        page: PageRequest | None = None,
     ) -> DeviceList:
         """List the sessions that the caller may see, including those of unloaded topics.
 
         Args:
-            page: The search looks at the client id, topic, user and address. The columns are
-                `name`, `topic`, `user`, `state`, `since`, `expiry`, `subscriptions`, `backlog` and
-                `in_flight`.
             tenant: Only those of this tenant.
             namespace: Only those of this namespace, as tenant/namespace.
             topic: Only those of this topic.
             state: Only those that are `connected`, `offline` or `reconnecting`.
+            page: The search looks at the client id, topic, user and address. The columns are
+                `name`, `topic`, `user`, `state`, `since`, `expiry`, `subscriptions`, `backlog` and
+                `in_flight`.
 
         Returns:
             One page of sessions, and the totals of their topics.
@@ -57,14 +57,14 @@ class Devices:
         return read(DeviceList, reply)
 
     async def get(
-        self, client_id: str, page: PageRequest | None = None, *, topic: str = DEFAULT_TOPIC
+        self, client_id: str, *, topic: str = DEFAULT_TOPIC, page: PageRequest | None = None
     ) -> Device:
         """Describe one session.
 
         Args:
             client_id: Its client id.
-            page: Which of its subscriptions to return. The columns are `filter`, `qos` and `group`.
             topic: The topic that stores it.
+            page: Which of its subscriptions to return. The columns are `filter`, `qos` and `group`.
 
         Returns:
             Its state, connection, will and subscriptions, and what has lately happened to it.

@@ -127,7 +127,7 @@ class QueueSummary(QueueInfo):
 
 
 @dataclass(frozen=True, slots=True)
-class QueuePage:
+class QueueList:
     """One page of a list of queues.
 
     Attributes:

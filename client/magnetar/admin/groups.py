@@ -16,7 +16,7 @@ DEFAULT: Final = f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}"
 
 
 class Groups:
-    """Lists, describes, resets and deletes Kafka's groups, as `client.admin.groups`.
+    """Lists, shows, resets and deletes Kafka's groups, as `client.admin.groups`.
 
     A call needs the same permissions as on the Kafka port. RocketMQ's consumer groups are
     subscriptions.
@@ -41,7 +41,7 @@ class Groups:
         reply = await invoke(self._transport, "ListGroups", request, pb.ListGroupsReply)
         return read(GroupList, reply)
 
-    async def describe(self, group: str, *, namespace: str = DEFAULT) -> GroupDetails:
+    async def get(self, group: str, *, namespace: str = DEFAULT) -> GroupDetails:
         """Return a group's members, its lag in each partition, and its recent rebalances.
 
         Args:
@@ -52,7 +52,7 @@ class Groups:
             ResourceNotFound: There is no such group.
         """
         request = pb.GroupRequest(namespace=namespace, group=group)
-        reply = await invoke(self._transport, "DescribeGroup", request, pb.DescribeGroupReply)
+        reply = await invoke(self._transport, "GetGroup", request, pb.GetGroupReply)
         return read(GroupDetails, reply.group)
 
     async def preview_reset(

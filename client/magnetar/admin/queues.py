@@ -9,7 +9,7 @@ from magnetar.admin.codec import fill, page_message, read, table_text
 from magnetar.admin.exchange_values import (
     QueueDefaults,
     QueueInfo,
-    QueuePage,
+    QueueList,
     QueuePolicy,
     QueueStats,
 )
@@ -41,16 +41,16 @@ class Queues:
         return await all_pages(self._transport, "ListQueues", namespace, "queues", QueueInfo)
 
     async def summaries(
-        self, page: PageRequest | None = None, *, tenant: str = "", namespace: str = ""
-    ) -> QueuePage:
+        self, *, tenant: str = "", namespace: str = "", page: PageRequest | None = None
+    ) -> QueueList:
         """List one page of the cluster's queues with their figures, without loading them.
 
         Args:
+            tenant: Only the queues of this tenant.
+            namespace: Only the queues of this namespace, as `tenant/namespace`.
             page: What to search for in `tenant/namespace/queue`, and which rows to return. The
                 columns are `name`, `namespace`, `ready`, `unacknowledged`, `consumers`, `incoming`
                 and `outgoing`. Default: the first 100 by name.
-            tenant: Only the queues of this tenant.
-            namespace: Only the queues of this namespace, as `tenant/namespace`.
 
         Returns:
             The queues in those namespaces that the caller may use.
@@ -63,7 +63,7 @@ class Queues:
             tenant=tenant, namespace=namespace, page=page_message(page or PageRequest())
         )
         reply = await invoke(self._transport, "ListQueueSummaries", request, pb.QueueSummariesReply)
-        return read(QueuePage, reply)
+        return read(QueueList, reply)
 
     async def get(self, name: str, *, namespace: str = NAMESPACE) -> QueueStats:
         """Return a queue with its figures and its consumers. This loads it.

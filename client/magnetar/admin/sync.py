@@ -218,7 +218,7 @@ class Groups(_Blocking[AsyncGroups]):
     """The blocking version of `magnetar.admin.groups.Groups`."""
 
     list = _blocking(AsyncGroups.list)
-    describe = _blocking(AsyncGroups.describe)
+    get = _blocking(AsyncGroups.get)
     preview_reset = _blocking(AsyncGroups.preview_reset)
     reset = _blocking(AsyncGroups.reset)
     delete = _blocking(AsyncGroups.delete)

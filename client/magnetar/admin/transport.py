@@ -35,7 +35,7 @@ READS = frozenset(
         "ListSubscriptions",
         "SubscriptionStats",
         "ListGroups",
-        "DescribeGroup",
+        "GetGroup",
         "PreviewGroupReset",
         "ListCoordinatedGroups",
         "ListGroupLags",

@@ -2710,12 +2710,9 @@ class ListConnectionsRequest(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     PROTOCOL_FIELD_NUMBER: _builtins.int
     USED_TOPIC_FIELD_NUMBER: _builtins.int
-    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
-    SEARCH_FIELD_NUMBER: _builtins.int
-    SORT_FIELD_NUMBER: _builtins.int
-    OFFSET_FIELD_NUMBER: _builtins.int
     CONNECTION_ID_FIELD_NUMBER: _builtins.int
     PUBLISHED_TOPIC_FIELD_NUMBER: _builtins.int
     tenant: _builtins.str
@@ -2723,19 +2720,17 @@ class ListConnectionsRequest(_message.Message):
     user: _builtins.str
     protocol: _builtins.str
     used_topic: _builtins.str
-    limit: _builtins.int
-    """1 to 1,000."""
     after: _builtins.str
     """The `next_after` of the previous page."""
     forwarded: _builtins.bool
     """Set by brokers, to get only the receiving broker's connections."""
-    search: _builtins.str
-    sort: _builtins.str
-    offset: _builtins.int
-    """A forwarded request also gets the connections before the offset."""
     connection_id: _builtins.str
     """Asks for this connection alone."""
     published_topic: _builtins.str
+    @_builtins.property
+    def page(self) -> Global___PageRequest:
+        """A forwarded request also gets the connections before the offset."""
+
     def __init__(
         self,
         *,
@@ -2743,18 +2738,15 @@ class ListConnectionsRequest(_message.Message):
         user: _builtins.str = ...,
         protocol: _builtins.str = ...,
         used_topic: _builtins.str = ...,
-        limit: _builtins.int = ...,
+        page: Global___PageRequest | None = ...,
         after: _builtins.str = ...,
         forwarded: _builtins.bool = ...,
-        search: _builtins.str = ...,
-        sort: _builtins.str = ...,
-        offset: _builtins.int = ...,
         connection_id: _builtins.str = ...,
         published_topic: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "connection_id", b"connection_id", "forwarded", b"forwarded", "limit", b"limit", "offset", b"offset", "protocol", b"protocol", "published_topic", b"published_topic", "search", b"search", "sort", b"sort", "tenant", b"tenant", "used_topic", b"used_topic", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "connection_id", b"connection_id", "forwarded", b"forwarded", "page", b"page", "protocol", b"protocol", "published_topic", b"published_topic", "tenant", b"tenant", "used_topic", b"used_topic", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2849,50 +2841,24 @@ Global___ConnectionInfo: _TypeAlias = ConnectionInfo  # noqa: Y015
 class ConnectionList(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    @_typing.final
-    class UnansweredEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     CONNECTIONS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
     NEXT_AFTER_FIELD_NUMBER: _builtins.int
-    UNANSWERED_FIELD_NUMBER: _builtins.int
-    TOTAL_FIELD_NUMBER: _builtins.int
-    MATCHING_FIELD_NUMBER: _builtins.int
     next_after: _builtins.str
-    total: _builtins.int
-    matching: _builtins.int
     @_builtins.property
     def connections(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConnectionInfo]: ...
     @_builtins.property
-    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def page(self) -> Global___PageInfo: ...
     def __init__(
         self,
         *,
         connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
+        page: Global___PageInfo | None = ...,
         next_after: _builtins.str = ...,
-        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-        total: _builtins.int = ...,
-        matching: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "matching", b"matching", "next_after", b"next_after", "total", b"total", "unanswered", b"unanswered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "next_after", b"next_after", "page", b"page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2902,57 +2868,29 @@ Global___ConnectionList: _TypeAlias = ConnectionList  # noqa: Y015
 class ConnectionsReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    @_typing.final
-    class UnansweredEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.str
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.str = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
     ERROR_FIELD_NUMBER: _builtins.int
     CONNECTIONS_FIELD_NUMBER: _builtins.int
     NEXT_AFTER_FIELD_NUMBER: _builtins.int
-    UNANSWERED_FIELD_NUMBER: _builtins.int
-    TOTAL_FIELD_NUMBER: _builtins.int
-    MATCHING_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
     next_after: _builtins.str
     """Empty on the last page."""
-    total: _builtins.int
-    matching: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
     def connections(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConnectionInfo]: ...
     @_builtins.property
-    def unanswered(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """Why a broker is missing from the result, by its id."""
-
+    def page(self) -> Global___PageInfo: ...
     def __init__(
         self,
         *,
         error: _broker_pb2.Error | None = ...,
         connections: _abc.Iterable[Global___ConnectionInfo] | None = ...,
         next_after: _builtins.str = ...,
-        unanswered: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-        total: _builtins.int = ...,
-        matching: _builtins.int = ...,
+        page: Global___PageInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "error", b"error", "matching", b"matching", "next_after", b"next_after", "total", b"total", "unanswered", b"unanswered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "error", b"error", "next_after", b"next_after", "page", b"page"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -8391,7 +8329,7 @@ class GroupDetails(_message.Message):
 Global___GroupDetails: _TypeAlias = GroupDetails  # noqa: Y015
 
 @_typing.final
-class DescribeGroupReply(_message.Message):
+class GetGroupReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ERROR_FIELD_NUMBER: _builtins.int
@@ -8412,7 +8350,7 @@ class DescribeGroupReply(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___DescribeGroupReply: _TypeAlias = DescribeGroupReply  # noqa: Y015
+Global___GetGroupReply: _TypeAlias = GetGroupReply  # noqa: Y015
 
 @_typing.final
 class ResetTarget(_message.Message):

@@ -739,10 +739,10 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsReply.FromString,
                 _registered_method=True)
-        self.DescribeGroup = channel.unary_unary(
-                '/magnetar.v1.Admin/DescribeGroup',
+        self.GetGroup = channel.unary_unary(
+                '/magnetar.v1.Admin/GetGroup',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
-                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.FromString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.GetGroupReply.FromString,
                 _registered_method=True)
         self.PreviewGroupReset = channel.unary_unary(
                 '/magnetar.v1.Admin/PreviewGroupReset',
@@ -1734,7 +1734,7 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def DescribeGroup(self, request, context):
+    def GetGroup(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2552,10 +2552,10 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsReply.SerializeToString,
             ),
-            'DescribeGroup': grpc.unary_unary_rpc_method_handler(
-                    servicer.DescribeGroup,
+            'GetGroup': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetGroup,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.GroupRequest.FromString,
-                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.SerializeToString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.GetGroupReply.SerializeToString,
             ),
             'PreviewGroupReset': grpc.unary_unary_rpc_method_handler(
                     servicer.PreviewGroupReset,
@@ -6456,7 +6456,7 @@ class Admin:
             _registered_method=True)
 
     @staticmethod
-    def DescribeGroup(request,
+    def GetGroup(request,
             target,
             options=(),
             channel_credentials=None,
@@ -6469,9 +6469,9 @@ class Admin:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/magnetar.v1.Admin/DescribeGroup',
+            '/magnetar.v1.Admin/GetGroup',
             magnetar_dot_wire_dot_admin__pb2.GroupRequest.SerializeToString,
-            magnetar_dot_wire_dot_admin__pb2.DescribeGroupReply.FromString,
+            magnetar_dot_wire_dot_admin__pb2.GetGroupReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -239,7 +239,7 @@ class AdminStub:
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     ListGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]
     """Lists Kafka's consumer groups and share groups, without loading a topic."""
-    DescribeGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DescribeGroupReply]
+    GetGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.GetGroupReply]
     PreviewGroupReset: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PreviewGroupResetRequest, _admin_pb2.PreviewGroupResetReply]
     ResetGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResetGroupRequest, _admin_pb2.DoneReply]
     """Applies a preview, unless the group has members or has changed since."""
@@ -472,7 +472,7 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
     ListGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]  # type: ignore[assignment]
     """Lists Kafka's consumer groups and share groups, without loading a topic."""
-    DescribeGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.DescribeGroupReply]  # type: ignore[assignment]
+    GetGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.GetGroupReply]  # type: ignore[assignment]
     PreviewGroupReset: _aio.UnaryUnaryMultiCallable[_admin_pb2.PreviewGroupResetRequest, _admin_pb2.PreviewGroupResetReply]  # type: ignore[assignment]
     ResetGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResetGroupRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Applies a preview, unless the group has members or has changed since."""
@@ -1550,11 +1550,11 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         """Lists Kafka's consumer groups and share groups, without loading a topic."""
 
     @_abc_1.abstractmethod
-    def DescribeGroup(
+    def GetGroup(
         self,
         request: _admin_pb2.GroupRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_admin_pb2.DescribeGroupReply, _abc.Awaitable[_admin_pb2.DescribeGroupReply]]: ...
+    ) -> _typing.Union[_admin_pb2.GetGroupReply, _abc.Awaitable[_admin_pb2.GetGroupReply]]: ...
 
     @_abc_1.abstractmethod
     def PreviewGroupReset(

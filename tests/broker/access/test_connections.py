@@ -19,6 +19,7 @@ from broker.protocols.kafka.messages.cluster import ApiVersionsRequest
 from broker.protocols.rpc.administration import peers
 from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationBasic, __version__
+from magnetar.admin.pages import PageRequest
 from magnetar.cli.app import app as cli
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, Unauthorized
 from magnetar.runtime.log_throttle import LogThrottle
@@ -200,7 +201,7 @@ async def until(condition) -> None:
 
 async def listed(admin, **filters):
     found = await admin.connections.list(**filters)
-    assert not found.unanswered
+    assert not found.page.unanswered
     return found.connections
 
 
@@ -372,14 +373,15 @@ async def test_naming_a_namespace_takes_none_of_its_tenants_connections(it):
 
 async def test_pages_cover_all_brokers(it):
     async with by_grpc(it.near), by_mqtt(it.far), by_kafka(it.far):
-        first = await it.root.connections.list(limit=2)
-        last = await it.root.connections.list(limit=2, after=first.next_after)
+        first = await it.root.connections.list(page=PageRequest(limit=2))
+        last = await it.root.connections.list(page=PageRequest(limit=2), after=first.next_after)
 
         assert [one.broker_id for one in first.connections] == ["far", "far"]
         assert ([one.broker_id for one in last.connections], last.next_after) == (["near"], "")
-    for filters in ({"limit": 1_001}, {"protocol": "smtp"}):
-        with pytest.raises(InvalidArgument):
-            await it.root.connections.list(**filters)
+    with pytest.raises(InvalidArgument):
+        await it.root.connections.list(page=PageRequest(limit=1_001))
+    with pytest.raises(InvalidArgument):
+        await it.root.connections.list(protocol="smtp")
     with pytest.raises(InvalidArgument):
         await it.root.connections.close_user("")
 
@@ -391,8 +393,8 @@ async def test_a_broker_without_these_calls_is_reported(it, monkeypatch):
         closed = await it.root.connections.close_user(ALICE)
 
     assert (len(found.connections), closed.closed) == (1, 1)
-    assert "release 0.3" in found.unanswered["far"]
-    assert closed.unanswered == found.unanswered
+    assert "release 0.3" in found.page.unanswered["far"]
+    assert closed.unanswered == found.page.unanswered
 
 
 async def test_rest_and_the_command_line(it, tmp_path):

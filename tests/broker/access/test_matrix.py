@@ -45,7 +45,7 @@ ALLOWED = {
         exchanges.declare queues.get queues.declare""",
     ("app", "boss", "root"): "topics.produce schedule.cancel schedule.move schemas.register",
     ("reader", "boss", "root"): """
-        groups.describe groups.reset groups.delete
+        groups.get groups.reset groups.delete
         topics.consume topics.redrive messages.get schedule.list subscriptions.list
         subscriptions.stats subscriptions.create subscriptions.delete subscriptions.seek
         subscriptions.skip subscriptions.clear_backlog subscriptions.expire subscriptions.peek

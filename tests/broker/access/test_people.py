@@ -18,6 +18,7 @@ from broker.api.requests import Principal
 from broker.service.doctor.refusal_rules import MAX_FINDINGS, of_refusals
 from magnetar.admin.access_values import AccessQuestion
 from magnetar.admin.acl_values import Acl, PatternPermission
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.values import Refusal
 from magnetar.cli.app import app as cli
 from magnetar.errors import InvalidArgument, ResourceNotFound, Unauthorized
@@ -84,11 +85,11 @@ async def test_connections_are_searched_and_sorted_by_rate_across_brokers(it):
         node.broker.connections.measure_rates = lambda _: asyncio.sleep(0)
 
     page = await it.boss.connections.list(
-        tenant="shop", search="PUMP", sort="-in", offset=1, limit=2
+        tenant="shop", page=PageRequest("PUMP", "-in", offset=1, limit=2)
     )
 
     assert [one.client_id for one in page.connections] == ["pump-3", "pump-2"]
-    assert (page.total, page.matching, page.next_after) == (5, 4, "")
+    assert (page.page.total, page.page.matching, page.next_after) == (5, 4, "")
     first = page.connections[0]
     assert (first.messages_in_per_second, first.bytes_in_per_second) == (15, 1_500)
     assert await it.boss.connections.get(first.id, tenant="shop") == first
@@ -103,7 +104,7 @@ async def test_connections_are_searched_and_sorted_by_rate_across_brokers(it):
     with pytest.raises(ResourceNotFound):
         await it.boss.connections.get(foreign.id, tenant="shop")
     with pytest.raises(InvalidArgument, match="cannot sort by 'size'"):
-        await it.boss.connections.list(tenant="shop", sort="size")
+        await it.boss.connections.list(tenant="shop", page=PageRequest(sort="size"))
 
 
 @extended

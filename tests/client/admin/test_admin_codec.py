@@ -68,7 +68,7 @@ MESSAGES = {
     "TopicPage": pb.ListTopicsReply,
     "SchedulePage": pb.ListScheduledReply,
     "GroupList": pb.ListGroupsReply,
-    "QueuePage": pb.QueueSummariesReply,
+    "QueueList": pb.QueueSummariesReply,
     "UnroutableList": pb.UnroutableReply,
     "SearchPage": pb.SearchMessagesReply,
 }

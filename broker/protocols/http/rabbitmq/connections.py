@@ -42,12 +42,12 @@ async def connections_of(call: Call, *, needs_all: bool = False) -> list[Connect
     for tenant in await _administered(call):
         wanted, after = ConnectionFilter(tenant, call.path.get("user", ""), AMQP), ""
         while True:
-            page = await call.api.connections.list(wanted, PageRequest(limit=MAX_LIMIT), after)
-            if needs_all and page.unanswered:
-                broker, reason = min(page.unanswered.items())
+            listed = await call.api.connections.list(wanted, PageRequest(limit=MAX_LIMIT), after)
+            if needs_all and listed.page.unanswered:
+                broker, reason = min(listed.page.unanswered.items())
                 raise ConnectionFailed(f"broker {broker} did not list its connections: {reason}")
-            found |= {one.id: one for one in page.connections}
-            if not (after := page.next_after):
+            found |= {one.id: one for one in listed.connections}
+            if not (after := listed.next_after):
                 break
     is_anywhere = "vhost" not in call.path
     return [one for one in found.values() if is_anywhere or one.namespace == call.namespace]

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Model
-from broker.protocols.http.rest.paging import PageQuery
+from broker.protocols.http.rest.paging import PageInfo, PageQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.clients.connections import ConnectionFilter
 
@@ -55,13 +55,11 @@ class ClientConnection(Model):
 
 
 class ConnectionPage(Model):
-    """One page of connections. `unanswered` has the reason for each broker that is missing."""
+    """One page of connections."""
 
     connections: list[ClientConnection]
+    page: PageInfo
     next_after: str
-    unanswered: dict[str, str]
-    total: int
-    matching: int
 
 
 class ClosedCount(Model):

@@ -188,18 +188,18 @@ def _message(found: device_values.RetainedMessage) -> RetainedMessage:
 async def _list(call: Call) -> DeviceList:
     query = call.query
     found = await call.administration.devices.list(
-        query.request(),
         tenant=query.tenant,
         namespace=query.namespace,
         topic=query.topic,
         state=query.state,
+        page=query.request(),
     )
     return DeviceList(**asdict(found))
 
 
 async def _get(call: Call) -> Device:
     devices, page = call.administration.devices, call.query.request()
-    return Device(**asdict(await devices.get(call.path["clientId"], page, topic=call.topic)))
+    return Device(**asdict(await devices.get(call.path["clientId"], topic=call.topic, page=page)))
 
 
 async def _disconnect(call: Call) -> None:

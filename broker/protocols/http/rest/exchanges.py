@@ -18,7 +18,6 @@ from magnetar.admin.exchange_values import (
     ExchangeInfo,
     QueueDefaults,
     QueueInfo,
-    QueuePage,
     QueuePolicy,
 )
 from magnetar.errors import InvalidArgument
@@ -307,7 +306,8 @@ async def _summaries(call: Call) -> QueueSummaries:
     found = await call.administration.queue_lists.page(
         query.request(), query.tenant, query.namespace
     )
-    return QueueSummaries(**asdict(QueuePage(*found)))
+    queues = [QueueSummary(**asdict(one)) for one in found.rows]
+    return QueueSummaries(queues=queues, page=PageInfo(**asdict(found.page)))
 
 
 async def _unroutable(call: Call) -> UnroutableList:

@@ -134,7 +134,7 @@ async def _list(call: Call) -> GroupList:
 
 
 async def _describe(call: Call) -> GroupDetails:
-    found = await call.administration.groups.describe(call.namespace, call.path["group"])
+    found = await call.administration.groups.get(call.namespace, call.path["group"])
     return GroupDetails(**asdict(found))
 
 
@@ -174,7 +174,7 @@ ROUTES: Final = (
             (NAMESPACE, "a namespace"),
         )
     ),
-    Route("GET", GROUP, "groups.describe", "Describe a group", _describe, GroupDetails),
+    Route("GET", GROUP, "groups.get", "Describe a group", _describe, GroupDetails),
     Route(
         "GET",
         f"{GROUP}/reset",

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.requests import AdministrationApi
-from magnetar.admin.codec import fill
-from magnetar.admin.connections import check_limit
-from magnetar.admin.pages import PageRequest
+from magnetar.admin.codec import fill, page_of
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
@@ -28,8 +26,7 @@ class ConnectionCalls:
         wanted = ConnectionFilter(
             tenant, request.user, request.protocol, request.used_topic, request.published_topic
         )
-        check_limit(request.limit)
-        page = PageRequest(request.search, request.sort, request.offset, request.limit)
+        page = page_of(request.page)
         fill(reply, await self._connections.list(wanted, page, request.after, only_here=only_here))
 
     async def CloseConnections(

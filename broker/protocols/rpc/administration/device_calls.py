@@ -17,17 +17,17 @@ class DeviceCalls:
 
     async def ListDevices(self, request: pb.ListDevicesRequest, reply: pb.DevicesReply) -> None:
         found = await self._devices(request.forwarded).list(
-            page_of(request.page),
             tenant=request.tenant,
             namespace=request.namespace,
             topic=request.topic,
             state=request.state,
+            page=page_of(request.page),
         )
         fill(reply, found)
 
     async def GetDevice(self, request: pb.DeviceRequest, reply: pb.DeviceReply) -> None:
         devices, page = self._devices(request.forwarded), page_of(request.page)
-        fill(reply, await devices.get(request.client_id, page, topic=request.topic))
+        fill(reply, await devices.get(request.client_id, topic=request.topic, page=page))
 
     async def DisconnectDevice(self, request: pb.DeviceRequest, reply: pb.DoneReply) -> None:
         await self._devices(request.forwarded).disconnect(request.client_id, topic=request.topic)

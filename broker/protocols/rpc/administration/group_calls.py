@@ -9,9 +9,8 @@ from broker.features.groups.share_requests import SharePosition
 from broker.protocols.rpc.administration.peers import Peers
 from broker.service.administration.groups.values import ResetTarget
 from broker.service.administration.requests import AdministrationApi
-from magnetar.admin.codec import fill, read
+from magnetar.admin.codec import fill, page_of, read
 from magnetar.admin.group_values import OffsetReset
-from magnetar.admin.pages import PageRequest
 from magnetar.admin.transport import invoke
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
@@ -25,11 +24,11 @@ class GroupCalls:
         self._listing = administration.group_listing
 
     async def ListGroups(self, request: pb.ListGroupsRequest, reply: pb.ListGroupsReply) -> None:
-        page = read(PageRequest, request.page) if request.HasField("page") else PageRequest()
+        page = page_of(request.page)
         fill(reply, await self._listing.list(request.tenant, request.namespace, page))
 
-    async def DescribeGroup(self, request: pb.GroupRequest, reply: pb.DescribeGroupReply) -> None:
-        found = await self._groups.describe(request.namespace, request.group, request.forwarded)
+    async def GetGroup(self, request: pb.GroupRequest, reply: pb.GetGroupReply) -> None:
+        found = await self._groups.get(request.namespace, request.group, request.forwarded)
         fill(reply.group, found)
 
     async def PreviewGroupReset(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from broker.service.administration.queues.local import FiguresReport, QueueFigures
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill, page_of
-from magnetar.admin.exchange_values import QueuePage, UnroutableList
+from magnetar.admin.exchange_values import QueueList, UnroutableList
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -18,7 +18,7 @@ class QueueListCalls:
         self, request: pb.ListQueueSummariesRequest, reply: pb.QueueSummariesReply
     ) -> None:
         found = await self._lists.page(page_of(request.page), request.tenant, request.namespace)
-        fill(reply, QueuePage(*found))
+        fill(reply, QueueList(*found))
 
     async def ListQueueFigures(
         self, request: pb.ListQueueFiguresRequest, reply: pb.QueueFiguresReply

@@ -191,18 +191,18 @@ class ConnectionAdministration:
         pages, unanswered = await ask_others(
             self._broker,
             self._peer,
-            lambda other: other.connections.list(**asdict(wanted), **asdict(page), after=after),
+            lambda other: other.connections.list(**asdict(wanted), page=page, after=after),
             timeout_s,
             only_here=only_here,
         )
         rows, info = await self._own_part(wanted, page, after)
         end = len(rows)
         if not only_here:
-            parts = [Rows(x.connections, PageInfo(x.total, x.matching)) for x in pages]
+            parts = [Rows(x.connections, x.page) for x in pages]
             rows, info = COLUMNS.merge([Rows(rows, info), *parts], page)
             end = page.offset + len(rows)
         next_after = rows[-1].id if rows and end < info.matching and not page.sort else ""
-        return ConnectionList(rows, next_after, unanswered, info.total, info.matching)
+        return ConnectionList(rows, replace(info, unanswered=unanswered), next_after)
 
     async def _own_part(
         self, wanted: ConnectionFilter, page: PageRequest, after: str
@@ -227,10 +227,10 @@ class ConnectionAdministration:
         pages, unanswered = await ask_others(
             self._broker,
             self._peer,
-            lambda other: other.connections.list(tenant=tenant, limit=1),
+            lambda other: other.connections.list(tenant=tenant, page=PageRequest(limit=1)),
             BRIEF_TIMEOUT_S,
         )
-        counts = [self._register.count_of(tenant), *(one.total for one in pages)]
+        counts = [self._register.count_of(tenant), *(one.page.total for one in pages)]
         return None if unanswered else max(counts)
 
     async def with_publishers(self, stats: TopicStats) -> TopicStats:

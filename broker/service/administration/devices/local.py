@@ -81,7 +81,7 @@ class LocalDevices:
         self._broker = broker
 
     async def list(
-        self, page: PageRequest, *, tenant: str, namespace: str, topic: str, state: str
+        self, *, tenant: str, namespace: str, topic: str, state: str, page: PageRequest
     ) -> DeviceList:
         """List the sessions of the loaded topics, and of this broker's share of the others."""
         check_listing(page, tenant, namespace, state)
@@ -141,7 +141,7 @@ class LocalDevices:
             and await self._broker.access.allows(require_principal(), "devices.get", resource)
         )
 
-    async def get(self, client_id: str, page: PageRequest, *, topic: str) -> Device:
+    async def get(self, client_id: str, *, topic: str, page: PageRequest) -> Device:
         coordinator, session = await self._session(topic, client_id)
         view = coordinator.devices
         rows, info = SUBSCRIPTIONS.page_of([*view.subscriptions(session)], page)

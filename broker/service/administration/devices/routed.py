@@ -34,25 +34,25 @@ class DeviceAdministration:
 
     async def list(
         self,
-        page: PageRequest,
         *,
         tenant: str = "",
         namespace: str = "",
         topic: str = "",
         state: str = "",
+        page: PageRequest,
     ) -> DeviceList:
         check_listing(page, tenant, namespace, state)
         parts, silent = await self._routing.at_every_broker(
             lambda broker, _: broker.devices.list(
-                page, tenant=tenant, namespace=namespace, topic=topic, state=state
+                tenant=tenant, namespace=namespace, topic=topic, state=state, page=page
             )
         )
         rows, info = DEVICES.merge([Rows(one.devices, one.page) for one in parts], page, silent)
         topics = {one.topic: one for part in parts for one in part.topics}
         return DeviceList(rows, info, largest_topics(topics.values()))
 
-    async def get(self, client_id: str, page: PageRequest, *, topic: str) -> Device:
-        return await self._at_owner(topic, lambda x, name: x.get(client_id, page, topic=name))
+    async def get(self, client_id: str, *, topic: str, page: PageRequest) -> Device:
+        return await self._at_owner(topic, lambda x, name: x.get(client_id, topic=name, page=page))
 
     async def disconnect(self, client_id: str, *, topic: str) -> None:
         await self._at_owner(topic, lambda x, name: x.disconnect(client_id, topic=name))

@@ -72,7 +72,7 @@ class Visibility:
 
     async def sees_group(self, namespace: Resource, group: str) -> bool:
         return await self.sees_all() or await self._access.allows(
-            self._principal, "groups.describe", namespace.with_group(group)
+            self._principal, "groups.get", namespace.with_group(group)
         )
 
     async def sees_topic(self, topic: str) -> bool:

@@ -105,14 +105,14 @@ class RoutedGroups:
         self._routing = routing
         self.shares = shares
 
-    async def describe(self, namespace: str, group: str, only_here: bool = False) -> GroupDetails:
+    async def get(self, namespace: str, group: str, only_here: bool = False) -> GroupDetails:
         """Return a group's members and positions. A partition that fails has a `problem`."""
         return await self._at_coordinator(
             namespace,
             group,
             only_here,
             self._describe,
-            lambda admin: admin.groups.describe(group, namespace=namespace),
+            lambda admin: admin.groups.get(group, namespace=namespace),
         )
 
     async def preview_reset(

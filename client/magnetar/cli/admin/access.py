@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from magnetar.admin.access_values import ACTIONS, AccessQuestion
-from magnetar.admin.pages import DEFAULT_LIMIT
+from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest
 from magnetar.admin.role_values import RoleSummary
 from magnetar.cli.admin.arguments import administration
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
@@ -50,9 +50,7 @@ def roles(
     Sort by role, stored or permissions.
     """
     with administration(url) as admin:
-        found = admin.access.roles(
-            tenant=tenant, search=search, sort=sort, offset=offset, limit=limit
-        )
+        found = admin.access.roles(tenant=tenant, page=PageRequest(search, sort, offset, limit))
     if output.structured:
         dump(output, found)
         return

@@ -20,7 +20,7 @@ def client_columns(client: ClientInfo | None) -> dict[str, str]:
 def print_publishers(found: ConnectionList) -> None:
     rows = ({"protocol": one.protocol, **client_columns(one.client)} for one in found.connections)
     table(rows, "")
-    if more := found.matching - len(found.connections):
+    if more := found.page.matching - len(found.connections):
         line(f"{more:,} more; see `magnetar admin connections list --topic`")
-    for name, reason in sorted(found.unanswered.items()):
+    for name, reason in sorted(found.page.unanswered.items()):
         line(f"the list is incomplete: broker {name}: {reason}")

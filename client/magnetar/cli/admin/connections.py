@@ -8,14 +8,13 @@ from typing import Annotated
 
 import typer
 
-from magnetar.admin.pages import PageInfo
+from magnetar.admin.pages import PageRequest
 from magnetar.cli.admin.arguments import administration
-from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
+from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import counted, dump, line, record, size, table, when
 from magnetar.errors import ConnectionFailed, InvalidArgument
-from magnetar.escapes import escaped
 
 app = typer.Typer(
     help="List and close the connections of clients.", no_args_is_help=True, rich_markup_mode=None
@@ -33,11 +32,11 @@ def list_connections(
         str, typer.Option(help="Only grpc, pulsar, kafka, amqp, mqtt or rocketmq.")
     ] = "",
     topic: Annotated[str, typer.Option(help="Only connections that have used this topic.")] = "",
-    limit: Annotated[int, typer.Option(help="Maximum number of connections, up to 1,000.")] = 100,
-    after: Annotated[str, typer.Option(help="Continue after this connection id.")] = "",
     search: Search = "",
     sort: Sort = "",
     offset: Offset = 0,
+    limit: Limit = 100,
+    after: Annotated[str, typer.Option(help="Continue after this connection id.")] = "",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -52,11 +51,8 @@ def list_connections(
             user=user,
             protocol=protocol,
             topic=topic,
-            limit=limit,
+            page=PageRequest(search, sort, offset, limit),
             after=after,
-            search=search,
-            sort=sort,
-            offset=offset,
         )
     if output.structured:
         dump(output, found)
@@ -78,12 +74,7 @@ def list_connections(
         for one in found.connections
     ]
     table(rows, "no connections")
-    if found.next_after:
-        typer.echo(escaped(f"there are more; continue with --after {found.next_after}"), err=True)
-    else:
-        note_on(PageInfo(found.total, found.matching), offset, len(rows))
-    if found.unanswered:
-        typer.echo(escaped(f"the list is incomplete: {_reasons(found.unanswered)}"), err=True)
+    note_on(found.page, offset, len(rows), found.next_after)
 
 
 @app.command()

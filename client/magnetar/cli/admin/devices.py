@@ -44,14 +44,14 @@ def list_devices(
 ) -> None:
     """List the MQTT sessions of the cluster, without loading their topics.
 
-    --sort takes name, topic, user, state, since, expiry, subscriptions, backlog or in_flight.
+    Sort by name, topic, user, state, since, expiry, subscriptions, backlog or in_flight.
     """
     from magnetar.admin.pages import PageRequest
 
     page = PageRequest(search, sort, offset, limit)
     with administration(url) as admin:
         found = admin.devices.list(
-            page, tenant=tenant, namespace=namespace, topic=topic, state=state
+            tenant=tenant, namespace=namespace, topic=topic, state=state, page=page
         )
     if output.structured:
         dump(output, found)
@@ -63,7 +63,7 @@ def list_devices(
             "user": one.user,
             "state": one.state,
             "since": when(one.since_ms),
-            "expiry_s": one.expiry_s,
+            "expiry": f"{one.expiry_s:,} s",
             "subscriptions": one.subscriptions,
             "backlog": one.backlog_messages,
             "in_flight": one.in_flight_messages,
@@ -92,7 +92,9 @@ def get(
     from magnetar.admin.pages import PageRequest
 
     with administration(url) as admin:
-        found = admin.devices.get(client_id, PageRequest(search, "", offset, limit), topic=topic)
+        found = admin.devices.get(
+            client_id, topic=topic, page=PageRequest(search, "", offset, limit)
+        )
     if output.structured:
         dump(output, found)
         return

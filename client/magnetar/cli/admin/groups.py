@@ -43,7 +43,7 @@ def list_groups(
 ) -> None:
     """List the groups of the cluster, with their lag.
 
-    The columns to sort by are name, type, state, members and lag.
+    Sort by name, type, state, members or lag.
 
     \b
     magnetar admin groups list --sort=-lag
@@ -74,7 +74,7 @@ def list_groups(
 
 @app.command()
 @with_json_switch
-def describe(
+def get(
     group: Group,
     namespace: NamespaceOption = DEFAULT,
     output: OutputFormat = Format.TABLE,
@@ -82,7 +82,7 @@ def describe(
 ) -> None:
     """Show a group's members, lag and recent rebalances."""
     with administration(url) as admin:
-        found = admin.groups.describe(group, namespace=namespace)
+        found = admin.groups.get(group, namespace=namespace)
     dump(output, found) if output.structured else _report(found)
 
 

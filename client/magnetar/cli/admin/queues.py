@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.admin.exchange_values import QueueDefaults, QueuePage, QueuePolicy, QueueSummary
+from magnetar.admin.exchange_values import QueueDefaults, QueueList, QueuePolicy, QueueSummary
 from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageInfo, PageRequest
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration, confirm
 from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
@@ -47,8 +47,7 @@ def list_queues(
 ) -> None:
     """List the queues with their figures, without loading them.
 
-    The columns for --sort are name, namespace, ready, unacknowledged, consumers, incoming and
-    outgoing.
+    Sort by name, namespace, ready, unacknowledged, consumers, incoming or outgoing.
 
     \b
     magnetar admin queues list --all-namespaces --sort=-ready --limit 10
@@ -58,7 +57,7 @@ def list_queues(
         namespace = ""
     with administration(url) as admin:
         try:
-            found = admin.queues.summaries(page, tenant=tenant, namespace=namespace)
+            found = admin.queues.summaries(tenant=tenant, namespace=namespace, page=page)
         except NotSupported:
             if not namespace or page != PageRequest(limit=MAX_LIMIT):
                 raise
@@ -72,28 +71,28 @@ def list_queues(
     note_on(found.page, offset, len(found.queues))
 
 
-def _without_figures(admin: Admin, namespace: str) -> QueuePage:
+def _without_figures(admin: Admin, namespace: str) -> QueueList:
     """List a namespace's queues with the call that release 0.3 has."""
     queues = admin.queues.list(namespace=namespace)
     rows = tuple(QueueSummary(**asdict(one), namespace=namespace) for one in queues)
-    return QueuePage(rows, PageInfo(len(rows), len(rows)))
+    return QueueList(rows, PageInfo(len(rows), len(rows)))
 
 
 def _with_following(
-    admin: Admin, first: QueuePage, page: PageRequest, tenant: str, namespace: str
-) -> QueuePage:
+    admin: Admin, first: QueueList, page: PageRequest, tenant: str, namespace: str
+) -> QueueList:
     """Add the following pages. Beyond the largest offset, only a namespace's names are read."""
     rows = {(one.namespace, one.name): one for one in first.queues}
     end = min(first.page.matching, MAX_OFFSET + 1)
     for offset in range(page.offset + len(first.queues), end, MAX_LIMIT):
         more = admin.queues.summaries(
-            replace(page, offset=offset), tenant=tenant, namespace=namespace
+            tenant=tenant, namespace=namespace, page=replace(page, offset=offset)
         )
         rows |= {(one.namespace, one.name): one for one in more.queues}
     if namespace and page == PageRequest(limit=MAX_LIMIT) and end < first.page.matching:
         for one in _without_figures(admin, namespace).queues:
             rows.setdefault((namespace, one.name), one)
-    return QueuePage(tuple(rows.values()), first.page)
+    return QueueList(tuple(rows.values()), first.page)
 
 
 def _row(one: QueueSummary, *, with_namespace: bool) -> dict[str, object]:

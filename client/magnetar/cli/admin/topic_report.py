@@ -69,7 +69,7 @@ def report(stats: TopicStats) -> None:
             ),
             "",
         )
-    if stats.publishers and (stats.publishers.connections or stats.publishers.unanswered):
+    if stats.publishers and (stats.publishers.connections or stats.publishers.page.unanswered):
         _title("connections that share these producers")
         print_publishers(stats.publishers)
     if rows:

@@ -56,7 +56,7 @@ async def test_sessions_are_listed_described_and_ended(cluster):
     await watcher.publish("lock/in", b"3")
     await lock.peek()
 
-    found = await admin.devices.list(PageRequest("L", "-backlog", limit=2))
+    found = await admin.devices.list(page=PageRequest("L", "-backlog", limit=2))
     device = await admin.devices.get("lock")
 
     assert [

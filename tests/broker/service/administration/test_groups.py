@@ -170,7 +170,7 @@ async def test_a_reset_applies_its_preview_or_nothing(shop):
     await shop.groups.delete("g", namespace=SALES)
     assert await shop.offsets("g") == [-1, -1]
     with pytest.raises(ResourceNotFound):
-        await shop.groups.describe("g", namespace=SALES)
+        await shop.groups.get("g", namespace=SALES)
 
 
 @extended
@@ -191,7 +191,7 @@ async def test_members_are_consumers_before_their_first_commit(shop):
     _, member_id = await shop.join("g", 1)
 
     [stats] = (await shop.admin.topics.stats(f"{SALES}/t")).groups
-    group = await shop.groups.describe("g", namespace=SALES)
+    group = await shop.groups.get("g", namespace=SALES)
 
     assert (stats.state, stats.backlog_messages) == ("stable", 0)
     assert [(x.name, x.address, x.partitions) for x in stats.members] == [
@@ -226,7 +226,7 @@ async def test_the_list_is_paged_by_lag_and_loads_no_topic(shop):
         ("g5", 5, True),
     ]
     assert (found.page.total, found.page.unanswered, shop.loaded()) == (8, {}, [])
-    assert (await shop.groups.describe("g3", namespace=SALES)).lag == 7
+    assert (await shop.groups.get("g3", namespace=SALES)).lag == 7
 
 
 @extended
@@ -277,7 +277,7 @@ async def test_offsets_apply_to_no_later_topic_and_a_grown_one_has_new_partition
         await shop.preview("latest")
     with pytest.raises(TopicNotFound, match="has no partition 2"):
         await shop.preview("latest", topic="t", partition=2)
-    assert (await shop.groups.describe("g", namespace=SALES)).partitions == ()
+    assert (await shop.groups.get("g", namespace=SALES)).partitions == ()
 
 
 @extended
@@ -287,7 +287,7 @@ async def test_a_share_group_is_listed_reset_and_deleted(shop):
     await shop.at_owner(lambda raw: members[raw].heartbeat("t"))
     member = members[shop.raw]
     await eventually(shop.rows, [("g", "share", "stable", 1, ("t",), 14)])
-    group = await shop.groups.describe("g", namespace=SALES)
+    group = await shop.groups.get("g", namespace=SALES)
     assert [(x.offset, x.lag, x.member_ids) for x in group.partitions] == [
         (0, 10, ("m",)),
         (0, 4, ("m",)),
@@ -334,11 +334,11 @@ async def test_each_call_needs_the_acls_of_the_kafka_port(shop):
             return [(x.name, x.topics, x.lag) for x in found.groups], found.page.total
 
         assert await rows() == ([], 0)
-        assert not await succeeds(lambda: own.describe("g", namespace=SALES))
+        assert not await succeeds(lambda: own.get("g", namespace=SALES))
         await allow("describe", "group", "g")
         await allow("describe", "topic", "t")
         await eventually(rows, ([("g", ("t",), 7)], 1))
-        assert {x.topic for x in (await own.describe("g", namespace=SALES)).partitions} == {"t"}
+        assert {x.topic for x in (await own.get("g", namespace=SALES)).partitions} == {"t"}
         for kind, name in (("group", "g"), ("topic", "t")):
             assert not await succeeds(lambda: own.reset(preview))
             await allow("read", kind, name)
@@ -451,7 +451,7 @@ async def test_the_commands_and_routes(shop):
     await eventually(lambda: shop.rows(), [("g", "classic", "empty", 0, ("t",), 7)])
 
     assert "shop/sales g classic empty 0 7 t" in await shop.command("list", "--sort=-lag")
-    assert "t 0 6 10 4" in await shop.command("describe", *where)
+    assert "t 0 6 10 4" in await shop.command("get", *where)
     shown = await shop.command("reset", *where, "--to=latest", "--dry-run")
     assert "t 0 6 10 4 0 0 t 1 1 4 3 0 0 nothing was changed" in shown
     assert await shop.offsets("g") == [6, 1]

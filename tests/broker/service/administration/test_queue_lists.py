@@ -46,7 +46,7 @@ def channel_at(node):
 
 
 async def figures(admin, *page, **where):
-    found = await admin.queues.summaries(PageRequest(*page), **where)
+    found = await admin.queues.summaries(page=PageRequest(*page), **where)
     return [
         (one.name, one.ready, one.unacknowledged, one.consumers) if one.known else (one.name,)
         for one in found.queues
@@ -80,7 +80,7 @@ async def test_queues_are_listed_with_figures_to_those_who_may_see_them(nodes, a
         assert await figures(admin) == [slashed, ("idle", 0, 0, 0), jobs, ("mine", 0, 0, 0)]
         assert await figures(admin, "", "-ready", 0, 2) == [jobs, slashed]
         assert await figures(admin, "", "-incoming", 1, 1) == [slashed]
-        assert (await admin.queues.summaries(PageRequest("JOB"))).page == PageInfo(4, 1)
+        assert (await admin.queues.summaries(page=PageRequest("JOB"))).page == PageInfo(4, 1)
         assert (await root.admin.queues.summaries()).page.total == 5
         assert await figures(root.admin, tenant="public") == [("other", 0, 0, 0)]
         assert (await admin.queues.summaries(tenant="public")).page == PageInfo()

@@ -42,7 +42,7 @@ async def connection_listing(call: Call, wanted: ConnectionFilter) -> Listing[Co
 
     async def fetch(page: PageRequest) -> tuple[Sequence[ConnectionInfo], PageInfo]:
         found = await call.administration.connections.list(wanted, page, timeout_s=BRIEF_TIMEOUT_S)
-        return found.connections, PageInfo(found.total, found.matching, found.unanswered)
+        return found.connections, found.page
 
     return await Listing.fetched("connections", fetch, call.query, COLUMNS, "-since")
 
@@ -53,14 +53,14 @@ async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Lis
     rows = {(one.name, one.client): one for one in stats.producers}
     listed = {one.protocol for one in shared.connections} if shared else set()
     rows = {key: one for key, one in rows.items() if one.client or _protocol(one) not in listed}
-    if shared and ROCKETMQ in listed and not shared.unanswered:
+    if shared and ROCKETMQ in listed and not shared.page.unanswered:
         rows = {key: one for key, one in rows.items() if not _is_of_gateway(one)}
     for one in shared.connections if shared else ():
         row = ProducerStats(one.client_id or one.id, 0, "shared", 0, -1, one.protocol, one.client)
         rows[row.name, row.client] = row
     columns = {"name": attrgetter("name")}
     listing = Listing("producers", rows.values(), call.query, columns, page_rows=page_rows)
-    listing.unanswered = shared.unanswered if shared else {}
+    listing.unanswered = shared.page.unanswered if shared else {}
     return listing
 
 

@@ -43,7 +43,7 @@ async def _devices(call: Call) -> Values:
 
     async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSummary], PageInfo]:
         filters = {name: call.text(name) for name in ("tenant", "namespace", "topic", "state")}
-        found = await call.administration.devices.list(page, **filters)
+        found = await call.administration.devices.list(**filters, page=page)
         values["topics"] = found.topics
         return found.devices, found.page
 
@@ -60,7 +60,7 @@ async def _device(call: Call) -> Values:
     await call.broker.permit(call.principal, "devices.get", resource)
 
     async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSubscription], PageInfo]:
-        found = await call.administration.devices.get(_name(call), page, topic=topics[0])
+        found = await call.administration.devices.get(_name(call), topic=topics[0], page=page)
         values["device"] = found
         return found.subscriptions, found.page
 
@@ -89,7 +89,7 @@ async def _refusals(call: Call, device: DeviceSummary, tenant: str) -> Listing[R
 async def _topics_of_client(call: Call) -> list[str]:
     """Return the topics in which a client id has a session, or else the most likely one."""
     page = PageRequest(_name(call)[:MAX_SEARCH_CHARACTERS], limit=MAX_LIMIT)
-    found = await call.administration.devices.list(page, namespace=call.namespace)
+    found = await call.administration.devices.list(namespace=call.namespace, page=page)
     if topics := [one.topic for one in found.devices if one.client_id == _name(call)]:
         return topics
     if len(found.topics) == 1:
@@ -98,7 +98,9 @@ async def _topics_of_client(call: Call) -> list[str]:
 
 
 async def _ask_to_disconnect(call: Call) -> Question:
-    device = await call.administration.devices.get(_name(call), PageRequest(), topic=call.topic)
+    device = await call.administration.devices.get(
+        _name(call), topic=call.topic, page=PageRequest()
+    )
     summary = device.summary
     text = "Its session stays, and most clients connect again by themselves."
     if not summary.expiry_s:
@@ -116,7 +118,9 @@ async def _disconnect(call: Call) -> Done:
 
 
 async def _ask_to_end(call: Call) -> Question:
-    device = await call.administration.devices.get(_name(call), PageRequest(), topic=call.topic)
+    device = await call.administration.devices.get(
+        _name(call), topic=call.topic, page=PageRequest()
+    )
     subscriptions = counted(device.summary.subscriptions, "subscription")
     backlog = counted(device.summary.backlog_messages, "message")
     text = f"This deletes its {subscriptions} and its backlog of {backlog}."

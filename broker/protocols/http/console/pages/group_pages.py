@@ -42,7 +42,7 @@ def _name(call: Call) -> str:
 
 
 async def _details(call: Call) -> GroupDetails:
-    return await call.administration.groups.describe(call.namespace, _name(call))
+    return await call.administration.groups.get(call.namespace, _name(call))
 
 
 async def _groups(call: Call) -> Values:
@@ -173,7 +173,7 @@ async def _delete(call: Call) -> Done:
 
 PAGES: Final = (
     Page("groups", "groups.list", _groups),
-    Page("group", "groups.describe", _group, NAMESPACE, is_group=True),
+    Page("group", "groups.get", _group, NAMESPACE, is_group=True),
     Page("group-reset", "groups.reset", _preview, NAMESPACE, is_group=True),
 )
 ACTIONS: Final = (

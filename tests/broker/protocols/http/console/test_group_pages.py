@@ -116,7 +116,7 @@ async def test_the_overview_leads_to_a_member_that_polls_too_rarely(
 
     async def state() -> str:
         groups = world.client.admin.groups
-        return (await groups.describe("billing", namespace=namespace_of(topic))).state
+        return (await groups.get("billing", namespace=namespace_of(topic))).state
 
     try:
         for _ in range(3):

@@ -57,7 +57,7 @@ async def test_aborted_messages_are_no_lag(all_ports: World) -> None:
     async def lags() -> list[int]:
         stats = await admin.topics.stats(topic)
         return [
-            (await admin.groups.describe("g", namespace=namespace)).lag,
+            (await admin.groups.get("g", namespace=namespace)).lag,
             *(one.lag for one in (await admin.groups.list()).groups),
             *(one.backlog_messages for one in stats.groups),
         ]
@@ -71,7 +71,7 @@ async def test_aborted_messages_are_no_lag(all_ports: World) -> None:
     later_ms = world.nodes[0].broker.clock.wall_ms()
     await asyncio.to_thread(transaction, producer.commit_transaction)
     await eventually(lags, [3, 3, 3])
-    (partition,) = (await admin.groups.describe("g", namespace=namespace)).partitions
+    (partition,) = (await admin.groups.get("g", namespace=namespace)).partitions
     (hold,) = (one for one in (await admin.topics.stats(topic)).holds if one.kind == "group")
     assert partition.oldest_ms == hold.oldest_backlog_ms >= later_ms
     assert (
@@ -131,7 +131,7 @@ async def test_a_form_keeps_a_name_with_a_line_feed_and_what_was_typed(
     await user.press("Preview reset")
     await user.press("Reset 2 partitions")
     await user.sees("Reset 2 partitions.")
-    lags = [(await groups.describe(x, namespace=namespace)).lag for x in ("g\n", "g\r\n")]
+    lags = [(await groups.get(x, namespace=namespace)).lag for x in ("g\n", "g\r\n")]
     assert lags == [6, 18]
 
     await world.client.admin.exchanges.create("e\0\n", "direct", namespace=namespace)
