@@ -137,6 +137,8 @@ class TopicLog:
     def unaborted_between(self, first: int, end: int) -> int:
         """Like `messages_between`, without the messages of aborted transactions."""
         aborted, messages = self.transactions.aborted, self.messages_between(first, end)
+        if not aborted:
+            return messages
         if messages == end - first:
             return messages - aborted.count(first, end)
         return sum(self.messages_between(*one) for one in aborted.outside(first, end))

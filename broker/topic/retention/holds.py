@@ -141,7 +141,7 @@ class Holds:
     def oldest_message(self, hold: Hold) -> int:
         """Return the ordinal of the first message that `backlog_messages` may count."""
         start, aborted = self.backlog_start(hold), self._topic.log.transactions.aborted
-        return aborted.first_outside(start) if hold.kind.omits_aborted else start
+        return aborted.first_outside(start) if aborted and hold.kind.omits_aborted else start
 
     def backlog_messages(self, hold: Hold) -> int:
         """Return the number of messages that a hold still has to get."""
