@@ -1346,6 +1346,31 @@ CATALOG: tuple[Mutant, ...] = (
         workload="kafka",
     ),
     _mutant(
+        "kafka_reset_ignores_new_member",
+        "K5: a reset is applied although a member has joined since its first check",
+        (
+            "broker/service/administration/groups/routed.py",
+            "        group.check_empty()\n        now = group.coordinator.commits(group.name)\n",
+            "        now = group.commits\n",
+        ),
+        (
+            "broker/features/groups/coordinator.py",
+            "raise GroupError(Problem.NOT_EMPTY)\n        self._check_count(name, commits)",
+            "pass\n        self._check_count(name, commits)",
+        ),
+        workload="kafka",
+    ),
+    _mutant(
+        "kafka_reset_confirmed_early",
+        "K5: a reset is confirmed before it is durable",
+        (
+            "broker/features/groups/coordinator.py",
+            "await done(partial(self._write, [OffsetsCommitted(name, stamped)]))",
+            "self._write([OffsetsCommitted(name, stamped)])",
+        ),
+        workload="kafka",
+    ),
+    _mutant(
         "kafka_removed_member_commits",
         "K5: a member that the group has removed moves the offset back",
         (
@@ -1482,6 +1507,29 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_cumulative_covers_aborted",
         "X8: the acknowledgement of a prefetched message covers the inputs of an abort",
         ("broker/topic/subscriptions/aborts.py", "if not self._aborts:", "if True:"),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_operator_abort_not_fenced",
+        "X7: after an operator's abort, a producer commits the rest as a new transaction",
+        (
+            "broker/features/transactions/coordinator.py",
+            "self._fence_and_abort(found)",
+            "self.decide(found, Status.ABORTED)",
+        ),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_operator_overrides_commit",
+        "X3: an operator aborts a committed transaction that its participants have not finished",
+        (
+            "broker/features/transactions/coordinator.py",
+            "            if found is not None and status is Status.OPEN:\n",
+            "            if found is not None and status is Status.COMMITTED:\n"
+            "                status = Status.ABORTED\n"
+            "                self.write([TransactionDecided(transaction_id, status)])\n"
+            "            if found is not None and status is Status.OPEN:\n",
+        ),
         workload="transactions",
     ),
     _mutant(

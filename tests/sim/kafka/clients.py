@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from itertools import product
 from typing import NamedTuple
@@ -25,6 +27,7 @@ from tests.sim.resize.broker import call
 KAFKA_PORT = 9092
 NAME = TopicName.parse(TOPIC).local
 GROUP = "g"
+COORDINATOR = TopicName.parse(topic_of(GROUP)).full
 WINDOW = 4
 TIMEOUT_S = 3.0
 SESSION_MS = 1_000
@@ -123,8 +126,8 @@ class Consumer(Client):
                 await self._consume(group, leader, member, bool(succeeded(synced).assignment))
 
     async def _consume(self, group: Session, leader: Session, member: tuple, has_it: bool) -> None:
-        offset = await self._committed(group) if has_it else 0
-        while not (await group.call(groups.HeartbeatRequest(*member))).error:
+        offset = await self.committed(group) if has_it else None
+        while await self.is_member(group, member, offset):
             if not has_it:
                 await self.clock.sleep(0.1)
                 continue
@@ -136,9 +139,13 @@ class Consumer(Client):
                 if not self.world.healed and self.random.random() < 0.02:
                     await self.clock.sleep(3 * SESSION_MS / 1000)  # another member takes over
                 topics = [commits.CommitTopic(NAME, [commits.CommitPartition(0, offset)])]
+                confirmed = self.reference.committing(offset)
                 response = await group.call(commits.OffsetCommitRequest(*member, topics=topics))
                 succeeded(response.topics[0].partitions[0])
-                self.reference.commit(offset)
+                confirmed()
+
+    async def is_member(self, group: Session, member: tuple, _offset: int | None) -> bool:
+        return not (await group.call(groups.HeartbeatRequest(*member))).error
 
     async def _fetch(self, broker: Session, offset: int, wait_ms: int):
         result = (
@@ -148,12 +155,11 @@ class Consumer(Client):
             self.reference.violations.append(f"offset {offset} was refused as out of range")
         return result
 
-    async def _committed(self, group: Session) -> int:
-        known = self.reference.committed
+    async def committed(self, group: Session) -> int:
+        check = self.reference.fetching()
         request = commits.OffsetFetchRequest(GROUP, [commits.WantedOffsets(NAME, [0])])
         offset = max(succeeded(await group.call(request, 7)).topics[0].partitions[0].offset, 0)
-        if offset < known:
-            self.reference.violations.append(f"the commit of {known} went back to {offset}")
+        check(offset)
         return offset
 
 
@@ -163,20 +169,26 @@ class Mover(Client):
     async def work(self, _owner: Address, _stream: Stream) -> None:
         await self.clock.sleep(self.random.uniform(0.2, 0.8))
         if not self.world.healed:
-            name = self.random.choice((TOPIC, *[TopicName.parse(topic_of(GROUP)).full] * 2))
+            name = self.random.choice((TOPIC, COORDINATOR, COORDINATOR))
             address = Address(self.random.choice(self.world.brokers).name, BROKER_PORT)
             # A coordinator without bookies must confirm no commit that its successor lacks (K5).
             is_cut_off = name != TOPIC and self.random.random() < 0.3
             others = [one.name for one in self.world.brokers if one.name != address.host]
-            pairs = [*product(others, (one.name for one in self.world.bookies))] * is_cut_off
-            for pair in pairs:
-                self.world.fabric.block(*pair)
-            try:
+            with cut_off_from_bookies(self.world, others * is_cut_off):
                 await self.clock.sleep(0.3 * is_cut_off)
                 await call(self.network, address, partial(take, name))
-            finally:
-                for pair in pairs:
-                    self.world.fabric.unblock(*pair)
+
+
+@contextmanager
+def cut_off_from_bookies(world, brokers: list[str]) -> Iterator[None]:
+    pairs = [*product(brokers, (one.name for one in world.bookies))]
+    for pair in pairs:
+        world.fabric.block(*pair)
+    try:
+        yield
+    finally:
+        for pair in pairs:
+            world.fabric.unblock(*pair)
 
 
 async def take(name: str, there) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.connection import KafkaConnection
@@ -12,6 +14,7 @@ from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactingBroker, config_with_faults
 from tests.sim.kafka.clients import KAFKA_PORT, Consumer, Mover, Producer
+from tests.sim.kafka.resets import Resetter, StoppingConsumer
 from tests.sim.loop import SimulationError
 from tests.sim.network import Side
 from tests.sim.pulsar.broker import Transport
@@ -42,19 +45,57 @@ class Reference:
     log: dict[int, bytes] = field(default_factory=dict)
     confirmed: int = 0
     committed: int = 0
+    """The highest offset that was ever committed."""
     violations: list[str] = field(default_factory=list)
+    _floor: int = 0
+    """The highest confirmed commit since a member last got the offset of a reset."""
+    _reset_offsets: set[int] = field(default_factory=set)
+    _resets_seen: int = 0
+    _commits_sent: int = 0
+    _reset_after: int | None = None
+    """The number of commits that were sent before the last confirmed reset."""
 
     def confirm(self, first: int, values: list[bytes]) -> None:
         self.confirmed += len(values)
         self._note(dict(enumerate(values, first)))
 
     def read(self, offset: int, values: dict[int, bytes]) -> None:
-        if [*values] != [*range(offset, offset + len(values))]:
+        # A reset may point into a batch, which is returned whole.
+        first = min(values) if offset in self._reset_offsets and offset in values else offset
+        if [*values] != [*range(first, first + len(values))]:
             self.violations.append(f"a fetch from {offset} returned the offsets {[*values]}")
         self._note(values)
 
-    def commit(self, offset: int) -> None:
-        self.committed = max(self.committed, offset)
+    def committing(self, offset: int) -> Callable[[], None]:
+        """Note a member's request. Return what to call when it is confirmed."""
+        self._commits_sent += 1
+        seen = self._resets_seen
+
+        def confirmed() -> None:
+            self.committed = max(self.committed, offset)
+            if seen == self._resets_seen:
+                self._floor = max(self._floor, offset)
+
+        return confirmed
+
+    def resetting(self, offset: int) -> Callable[[], None]:
+        """Note an operator's request. Return what to call when it is confirmed."""
+        self._reset_offsets.add(offset)
+        return partial(setattr, self, "_reset_after", self._commits_sent)
+
+    def fetching(self) -> Callable[[int], None]:
+        """Return the check for the response to a request for the group's offset, sent now."""
+        floor, seen, reset_after = self._floor, self._resets_seen, self._reset_after
+
+        def check(offset: int) -> None:
+            if offset in self._reset_offsets:
+                self._floor, self._resets_seen = 0, self._resets_seen + 1
+            elif reset_after == self._commits_sent:
+                self.violations.append(f"K5 a confirmed reset is lost: the offset is {offset}")
+            elif offset < floor and seen == self._resets_seen:
+                self.violations.append(f"the commit of {floor} went back to {offset}")
+
+        return check
 
     def _note(self, values: dict[int, bytes]) -> None:
         for offset, value in values.items():
@@ -80,11 +121,13 @@ class KafkaWorld(ClusterWorld):
         self.broker_processes = [KafkaBroker(self, f"b{n}") for n in range(2)]
         self.brokers = [*self.broker_processes]
         self.producers = [Producer(self, f"p{n}", n) for n in range(2)]
+        has_resets = random.Random(f"{seed}/resets").random() < 0.4
+        self.consumers_stop = False
         self.clients = [
             *self.producers,
-            Consumer(self, "c0"),
-            Consumer(self, "c1"),
+            *((StoppingConsumer if has_resets else Consumer)(self, f"c{n}") for n in range(2)),
             Mover(self, "operator-1"),
+            *([Resetter(self, "operator-2")] if has_resets else []),
         ]
 
     def run(self) -> Outcome:
@@ -96,7 +139,10 @@ class KafkaWorld(ClusterWorld):
         return self.healed and self.reference.confirmed >= self.config.publish_target
 
     def settled(self) -> bool:
-        return not any(one.pending for one in self.producers)
+        resetters = (one for one in self.clients if isinstance(one, Resetter))
+        return not any(x.pending for x in self.producers) and not any(
+            x.resets_left for x in resetters
+        )
 
     async def drain(self) -> None:
         reference = self.reference

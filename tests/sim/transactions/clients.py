@@ -156,6 +156,7 @@ class Writer(Client):
         """Run a transaction in these topics. `fill(handle)` publishes and acknowledges."""
         timeout_ms = 5_000 if self.world.healed else self.random.choice((150, 1_000, 1_500))
         handle = await self.ask(lambda x: x.begin(SYSTEM, TOPIC, timeout_ms))
+        self.history.by_id[handle.transaction_id] = transaction
         try:
             for some in [[one] for one in topics] if self.happens(0.5) else [topics]:
                 await self._add(transaction, handle, some)

@@ -57,6 +57,8 @@ class TransactionHistory:
     def __init__(self, source: str, pipelines: Sequence[str], sites: Sequence[str]) -> None:
         self._source, self._pipelines, self._sites = source, pipelines, sites
         self.transactions: list[Transaction] = []
+        self.by_id: dict[int, Transaction] = {}
+        """Those whose clients know their id. Kafka's producers do not."""
         self._writers: dict[str, Transaction] = {}
         self._offsets: dict[tuple[str, str], int] = {}
         """Where each site has a value."""

@@ -108,6 +108,8 @@ class KafkaWorker(Client):
             partitions = [records.TopicPartitions(OUTPUT, [index])]
             await self._call(COORDINATOR, txn.AddPartitionsToTxnRequest(*named, partitions))
             await self._produce(transaction, index)
+        if self.world.late_aborts:
+            await self.pause(0.3)  # after an abort now, the next request must not begin another
         await self._call(COORDINATOR, txn.AddOffsetsToTxnRequest(*named, GROUP))
         offsets = [txn.TxnCommitTopic(NAME, [txn.TxnCommitPartition(0, following)])]
         request = txn.TxnOffsetCommitRequest(ID, GROUP, *self._producer, topics=offsets)

@@ -1,4 +1,4 @@
-"""The clients that only read, and an operator who disturbs the topics."""
+"""The clients that only read, and operators who disturb the topics and abort transactions."""
 
 from __future__ import annotations
 
@@ -6,12 +6,17 @@ import asyncio
 from dataclasses import replace
 from functools import partial
 
+from broker.access.context import acting_as
 from broker.api.requests import SYSTEM, InitialPosition, OpenConsumer, SubscriptionKind
+from broker.api.transactions import Status, id_in
+from broker.features.transactions.api import TransactionHandle
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
 from broker.service.administration.search.values import SearchPosition, SearchQuery
+from broker.service.administration.transactions.local import LocalTransactions, TransactionFilter
 from broker.topic.state.replication_state import VALUE
+from magnetar.admin.pages import PageRequest
 from magnetar.entry import parse_prefix
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
@@ -21,6 +26,7 @@ from tests.sim.client_process import OPEN_TIMEOUT_S
 from tests.sim.compaction.clients import READER
 from tests.sim.kafka.clients import take
 from tests.sim.resize.broker import call
+from tests.sim.transactions.broker import unreliable_call
 from tests.sim.transactions.clients import TOPICS, Client, messages_of
 from tests.sim.transactions.history import Scan
 
@@ -133,6 +139,33 @@ class Operator(Client):
             await call(self.network, self.any_broker(), work)
         else:
             await self.at_owner(name, lambda owner: call(self.network, owner, work))
+
+
+class Aborter(Client):
+    """Aborts listed transactions, which may have been decided since."""
+
+    async def work(self) -> None:
+        await self.pause(0.1)
+        if not self.world.late_aborts:
+            return
+        rows = await call(self.network, self.any_broker(), _listed)
+        if self.world.healed:  # the faults let few of Kafka's transactions get far
+            rows = [one for one in rows if one.transactional_id]
+            self.world.late_aborts -= bool(rows)
+        if not rows:
+            return
+        row = self.random.choice(rows)
+        handle = TransactionHandle(row.namespace, id_in(row.id))
+        earlier = await unreliable_call(
+            self, self.any_broker(), lambda x: x.broker.transactions.abort_for_operator(handle, "")
+        )
+        if transaction := self.history.by_id.get(handle.transaction_id):
+            self.history.told(transaction, Status.ABORTED if earlier is Status.OPEN else earlier)
+
+
+async def _listed(there):
+    with acting_as(SYSTEM):
+        return (await LocalTransactions(there.broker).part(TransactionFilter(), PageRequest())).rows
 
 
 async def _unload(name: str, there) -> None:

@@ -30,7 +30,7 @@ from tests.sim.transactions.clients import (
 )
 from tests.sim.transactions.history import TransactionHistory
 from tests.sim.transactions.kafka_worker import KafkaWorker
-from tests.sim.transactions.observers import Operator, Scanner, Witness
+from tests.sim.transactions.observers import Aborter, Operator, Scanner, Witness
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
 MORE_FAULTS = (
@@ -119,6 +119,10 @@ class TransactionWorld(Site):
             self._scanner,
             Operator(self, "operator-1"),
         ]
+        self.late_aborts = 5 * (random.Random(f"{seed}/operator aborts").random() < 0.4)
+        """How many of Kafka's transactions an operator still aborts after the heal."""
+        if self.late_aborts:
+            self.clients.append(Aborter(self, "operator-2"))
 
     def run(self) -> Outcome:
         outcome, history = super().run(), self.transactions
