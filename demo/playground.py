@@ -7,6 +7,7 @@ Two things are wrong on purpose: a queue has no consumer, and some payments beco
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import random
@@ -194,6 +195,9 @@ Ctrl-C stops the cluster and deletes its data."""
 
 
 def main() -> None:
+    argparse.ArgumentParser(
+        "python -m demo.playground", description=__doc__.split("\n")[0]
+    ).parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with (
         suppress(KeyboardInterrupt),

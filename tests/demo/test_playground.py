@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import signal
+import subprocess
 import sys
 import time
 from asyncio.subprocess import PIPE
@@ -101,3 +102,9 @@ async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path:
     assert len(servers) == 7
     assert [pid for pid in servers if Path(f"/proc/{pid}").exists()] == []
     assert list(tmp_path.iterdir()) == []
+
+
+def test_help_starts_no_cluster() -> None:
+    command = [sys.executable, "-m", "demo.playground", "--help"]
+
+    assert b"usage:" in subprocess.check_output(command, cwd=REPOSITORY, timeout=60)

@@ -123,7 +123,7 @@ def cell(value: Any) -> str:
 
 
 def _is_number(text: str) -> bool:
-    return text.replace(",", "").replace(".", "").removeprefix("-").isdigit()
+    return text.replace(",", "").replace(".", "", 1).removeprefix("-").isdigit()
 
 
 def when(time_ms: int) -> str:

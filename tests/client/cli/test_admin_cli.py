@@ -15,7 +15,7 @@ from broker.service.administration import stored_messages
 from magnetar.cli.admin import arguments
 from magnetar.cli.app import app
 from magnetar.cli.parsing import places
-from magnetar.cli.printing import size, when
+from magnetar.cli.printing import size, table, when
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.message_id import MessageId
@@ -451,3 +451,9 @@ def test_schemas_are_uploaded_checked_shown_and_deleted(shell: Shell, tmp_path: 
     assert shell.json("schemas get typed")["schema"]["type"] == "AVRO"
     shell.text("schemas delete typed --yes")
     assert shell.json("schemas list typed") == []
+
+
+def test_an_ip_address_is_not_aligned_like_a_number(capsys):
+    table([{"address": "10.0.0.1", "rate": "1.5"}, {"address": "127.0.0.1", "rate": "1,200.0"}], "")
+
+    assert capsys.readouterr().out.splitlines()[1] == "10.0.0.1       1.5"
