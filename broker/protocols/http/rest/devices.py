@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageInfo, PageQuery, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from magnetar.admin import device_values
 from magnetar.admin.pages import DEFAULT_LIMIT
@@ -17,11 +17,9 @@ _SESSION: Final = _TOPIC + "/sessions/{clientId}"
 _RETAINED: Final = _TOPIC + "/retained/{mqttTopic}"
 
 
-class DeviceQuery(PageQuery):
+class DeviceQuery(ScopedQuery):
     """Selects MQTT sessions. `state` is connected, offline or reconnecting."""
 
-    tenant: str = ""
-    namespace: str = ""
     topic: str = ""
     state: str = ""
 

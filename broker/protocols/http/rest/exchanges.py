@@ -11,7 +11,7 @@ from pydantic import Field
 
 from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from magnetar.admin.exchange_values import (
     BindingInfo,
@@ -83,14 +83,8 @@ class QueueSummaries(Model):
     page: PageInfo
 
 
-class QueueSearch(PageQuery):
-    """`sort` is name, namespace, ready, unacknowledged, consumers, incoming or outgoing.
-
-    `tenant`, or `namespace` as tenant/namespace, narrows the list.
-    """
-
-    tenant: str = ""
-    namespace: str = ""
+class QueueSearch(ScopedQuery):
+    """`sort` is name, namespace, ready, unacknowledged, consumers, incoming or outgoing."""
 
 
 class QueueConsumer(Model):

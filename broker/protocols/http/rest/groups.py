@@ -6,13 +6,13 @@ from dataclasses import asdict
 from typing import Final, Literal
 
 from broker.protocols.http.rest.models import Count, Int64, Model, Partitions
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.groups.values import ResetTarget
 from magnetar.admin import group_values as values
 
-NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}/groups"
-GROUP: Final = NAMESPACE + "/{group}"
+GROUPS: Final = "/admin/v2/groups"
+GROUP: Final = GROUPS + "/{tenant}/{namespace}/{group}"
 
 
 class GroupSummary(Model):
@@ -126,14 +126,12 @@ class OffsetReset(Model):
 
 
 async def _list(call: Call) -> GroupList:
-    namespace = call.namespace if "namespace" in call.path else ""
-    found = await call.administration.group_listing.list(
-        call.path.get("tenant", ""), namespace, call.query.request()
-    )
+    query, listing = call.query, call.administration.group_listing
+    found = await listing.list(query.tenant, query.namespace, query.request())
     return GroupList(**asdict(found))
 
 
-async def _describe(call: Call) -> GroupDetails:
+async def _get(call: Call) -> GroupDetails:
     found = await call.administration.groups.get(call.namespace, call.path["group"])
     return GroupDetails(**asdict(found))
 
@@ -158,23 +156,8 @@ async def _delete(call: Call) -> None:
 
 
 ROUTES: Final = (
-    *(
-        Route(
-            "GET",
-            path,
-            "groups.list",
-            f"List the groups of {what}",
-            _list,
-            GroupList,
-            query=PageQuery,
-        )
-        for path, what in (
-            ("/admin/v2/groups", "the cluster"),
-            ("/admin/v2/tenants/{tenant}/groups", "a tenant"),
-            (NAMESPACE, "a namespace"),
-        )
-    ),
-    Route("GET", GROUP, "groups.get", "Describe a group", _describe, GroupDetails),
+    Route("GET", GROUPS, "groups.list", "List the groups", _list, GroupList, query=ScopedQuery),
+    Route("GET", GROUP, "groups.get", "Get a group", _get, GroupDetails),
     Route(
         "GET",
         f"{GROUP}/reset",

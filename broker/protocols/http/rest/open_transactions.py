@@ -7,16 +7,14 @@ from typing import Final
 
 from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS
 from broker.protocols.http.rest.models import Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.transactions.local import TransactionFilter
 
 
-class TransactionQuery(PageQuery):
+class TransactionQuery(ScopedQuery):
     """Selects transactions. `transaction` is an exact id or transactional id."""
 
-    tenant: str = ""
-    namespace: str = ""
     transaction: str = ""
 
 

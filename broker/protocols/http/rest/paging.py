@@ -27,6 +27,13 @@ class PageQuery(Model):
         return PageRequest(self.search, self.sort, self.offset, self.limit)
 
 
+class ScopedQuery(PageQuery):
+    """A page of the cluster's rows, or of those of a tenant or of a tenant/namespace."""
+
+    tenant: str = ""
+    namespace: str = ""
+
+
 class PageInfo(Model):
     """The number of all rows and of matching ones, and why a broker's rows are missing."""
 

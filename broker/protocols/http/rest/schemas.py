@@ -9,7 +9,7 @@ from typing import Final
 from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, MapOf, Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.schemas.definitions import identity_of, normalized
 from broker.schemas.files import SchemaFile
@@ -64,13 +64,6 @@ class SchemaDeletion(Model):
     """Whether to remove the definitions too, which stored messages may need."""
 
     force: bool = False
-
-
-class SubjectQuery(PageQuery):
-    """Selects subjects."""
-
-    tenant: str = ""
-    namespace: str = ""
 
 
 class SchemaSubject(Model):
@@ -201,7 +194,7 @@ ROUTES: Final = (
         "List the topics' schemas and Confluent's subjects",
         _subjects,
         SubjectPage,
-        query=SubjectQuery,
+        query=ScopedQuery,
     ),
     Route(
         "GET",

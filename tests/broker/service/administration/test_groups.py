@@ -461,10 +461,11 @@ async def test_the_commands_and_routes(shop):
     assert json.loads(shown)["changes"][0]["repeated_messages"] == 1
     assert await shop.offsets("g") == [5, 1]
 
-    base, path = f"http://{shop.nodes[1].admin_address}", f"/admin/v2/namespaces/{SALES}/groups/g"
+    base, path = f"http://{shop.nodes[1].admin_address}", f"/admin/v2/groups/{SALES}/g"
     async with aiohttp.ClientSession(base, headers={"Authorization": bearer("boss")}) as http:
-        listed = await (await http.get("/admin/v2/tenants/shop/groups?sort=-lag")).json()
+        listed = await (await http.get("/admin/v2/groups?tenant=shop&sort=-lag")).json()
         assert [one["name"] for one in listed["groups"]] == ["g"]
+        assert (await (await http.get("/admin/v2/groups?tenant=public")).json())["groups"] == []
         assert (await (await http.get(path)).json())["partitions"][0]["endOffset"] == 10
         preview = await (await http.get(f"{path}/reset?to=offset&value=2")).json()
         assert (await http.post(f"{path}/reset", json=preview)).status == 204
