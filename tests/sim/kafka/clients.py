@@ -179,6 +179,29 @@ class Mover(Client):
                 await call(self.network, address, partial(take, name))
 
 
+class CommitInterrupter(Client):
+    """Cuts the coordinator off while a member is committing, and lets another take over."""
+
+    is_done = False
+
+    async def work(self, _owner: Address, _stream: Stream) -> None:
+        before = self.reference.committed
+        await self.clock.sleep(0.05)
+        if self.is_done or self.reference.committed == before:
+            return
+        is_first = await call(self.network, Address("b0", BROKER_PORT), _has_coordinator)
+        broker, other = ("b0", "b1") if is_first else ("b1", "b0")
+        self.is_done = self.world.healed
+        with cut_off_from_bookies(self.world, [broker]):
+            await self.clock.sleep(0.3)
+            await call(self.network, Address(other, BROKER_PORT), partial(take, COORDINATOR))
+        await self.clock.sleep(2.0)
+
+
+async def _has_coordinator(there) -> bool:
+    return there.broker.registry.get(COORDINATOR) is not None
+
+
 @contextmanager
 def cut_off_from_bookies(world, brokers: list[str]) -> Iterator[None]:
     pairs = [*product(brokers, (one.name for one in world.bookies))]

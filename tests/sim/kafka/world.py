@@ -13,7 +13,7 @@ from broker.protocols.kafka.connection import KafkaConnection
 from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactingBroker, config_with_faults
-from tests.sim.kafka.clients import KAFKA_PORT, Consumer, Mover, Producer
+from tests.sim.kafka.clients import KAFKA_PORT, CommitInterrupter, Consumer, Mover, Producer
 from tests.sim.kafka.resets import Resetter, StoppingConsumer
 from tests.sim.loop import SimulationError
 from tests.sim.network import Side
@@ -129,6 +129,8 @@ class KafkaWorld(ClusterWorld):
             Mover(self, "operator-1"),
             *([Resetter(self, "operator-2")] if has_resets else []),
         ]
+        if not has_resets and random.Random(f"{seed}/interrupted commits").random() < 0.4:
+            self.clients.append(CommitInterrupter(self, "operator-2"))
 
     def run(self) -> Outcome:
         outcome = super().run()
