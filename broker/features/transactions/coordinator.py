@@ -251,6 +251,8 @@ class TransactionCoordinator:
             status = self.store.outcome_of(transaction_id) if found is None else found.status
             if found is not None and tenants:
                 _check_tenants(found, tenants)
+            elif tenants and TopicName.parse(self._host.name).tenant not in tenants:
+                status = None  # which tenants it has used is forgotten
             if status is None:
                 raise TransactionNotFound(f"{shown(transaction_id)} has ended, or is unknown")
             if found is not None and status is Status.OPEN:

@@ -83,6 +83,7 @@ class ExchangeTrace:
             ]
         else:
             rows = [one for one in trace.others if one.kind == MQTT_SESSION.code]
+            self._warnings |= dict.fromkeys(one for one in trace.warnings if "MQTT" in one)
         return [replace(one, topic=copy.topic_name, message_id=copy.message_id) for one in rows]
 
     async def _with_letter(

@@ -77,11 +77,19 @@ class FeatureTrace:
         rows: list[SubscriptionTrace] = []
         if (mqtt := self._topic.features.get(Mqtt)) is None:
             return rows
+        resource = Resource.named(topic=self._topic.name)
+        sees_clients = await self._broker.access.allows(
+            require_principal(), "devices.get", resource
+        )
         for found in messages_in(self._topic.name, [self._entry], self._ordinal, self._ordinal + 1):
             copies = sessions_of(mqtt.store, found)
+            if not sees_clients and any(not one.share for one in copies):
+                self._warnings.append("only the tenant's administrators see MQTT clients' sessions")
+                copies = {session: one for session, one in copies.items() if session.share}
             self._warn_if_cut(len(copies), MAX_ROWS, "MQTT sessions")
             for session, copy in islice(copies.items(), MAX_ROWS):
-                rows.append(replace(state_in(mqtt.store, session, copy), kind=MQTT_SESSION.code))
+                row = replace(state_in(mqtt.store, session, copy), kind=MQTT_SESSION.code)
+                rows.append(row if sees_clients else replace(row, consumer=""))
                 if len(rows) % SESSIONS_PER_TURN == 0:
                     await yield_to_loop()
         return rows

@@ -73,3 +73,5 @@ async def test_a_tenant_cannot_abort_what_another_tenant_takes_part_in(node):
         await abort(transaction, "shop")
 
     await transaction.commit()
+    with pytest.raises(TransactionNotFound):
+        await abort(transaction, "stranger")

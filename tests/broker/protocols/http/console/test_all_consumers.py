@@ -239,6 +239,12 @@ async def test_a_trace_reaches_groups_sessions_and_the_queues_of_amq_topic(
         printed = " ".join(capsys.readouterr().out.split())
         assert "past (Kafka group) acknowledged" in printed
         assert "$share/pool/hall/# (MQTT) held by consumer worker" in printed
+        await admin.permissions.grant("reader", ["consume"], topic=topic)
+        async with world.visitor("reader") as reader:
+            page = await reader.get("trace", topic=topic, id=str(sent))
+        assert "$share/pool/hall/# MQTT held" in page.text
+        assert "only the tenant's administrators see MQTT clients' sessions" in page.text
+        assert not any(name in page.text for name in ("away", "casual", "worker"))
         await user.sign_in(world, "root", "trace", topic=topic, id=str(sent))
         await user.sees("<b>away</b> MQTT waiting")
         await user.follow("Trace its copy")
