@@ -65,6 +65,7 @@ async def _commit_for_a_group(client: Client, address: Address) -> None:
             return bool((await client.admin.topics.stats("t")).groups)
 
         await eventually(is_listed)
+        await raw.join_alone("with-a-member")
 
 
 async def _replicate(stack: AsyncExitStack, client: Client, address: Address) -> None:

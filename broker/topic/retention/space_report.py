@@ -167,7 +167,7 @@ def _holder(topic: Topic, hold: holds.Hold) -> Holder:
     reason = Reason[hold.kind.reason.upper()]
     text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
     if hold.kind is holds.FIRST_SUBSCRIPTION and topic.holds.backlogs()[1:]:
-        text = "the topic has no retention time, and groups or MQTT sessions alone free nothing"
+        text = "the topic has no retention time, and groups or sessions alone free nothing"
     return Holder(reason, text, hold.name if hold.kind is holds.SUBSCRIPTION else "", hold.ordinal)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Final, Literal
 
-from broker.protocols.http.rest.models import Count, Int64, Model, Partitions
+from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Partitions
 from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
 from broker.protocols.http.rest.route import Call, Route
 from broker.service.administration.groups.values import ResetTarget
@@ -122,7 +122,7 @@ class OffsetChange(Model):
 class OffsetReset(Model):
     """The preview of a reset. Post it to apply exactly these offsets."""
 
-    changes: list[OffsetChange]
+    changes: ListOf[OffsetChange]
 
 
 async def _list(call: Call) -> GroupList:

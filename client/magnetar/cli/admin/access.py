@@ -22,7 +22,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 
 app = typer.Typer(
-    help="Explain permissions, list refused clients and revoke tokens.",
+    help="Explain permissions, list refusals and revoke tokens.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -45,7 +45,7 @@ def roles(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the stored users, and the roles that permissions name.
+    """List stored users, and the roles that permissions name.
 
     Sort by role, stored or permissions.
     """
@@ -70,7 +70,7 @@ def permissions_of(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List all permissions that apply to a user, also through its groups."""
+    """List a user's permissions, including those of its groups."""
     with administration(url) as admin:
         found = admin.access.permissions_of(user, tenant=tenant)
     if output.structured:

@@ -42,7 +42,7 @@ def list_devices(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the MQTT sessions of the cluster, without loading their topics.
+    """List the MQTT sessions, without loading their topics.
 
     Sort by name, topic, user, state, since, expiry, subscriptions, backlog or in_flight.
     """
@@ -85,7 +85,7 @@ def get(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a session's connection, will and subscriptions, and why it last disconnected.
+    """Show a session, and why its client last disconnected.
 
     --search, --offset and --limit select among its subscriptions.
     """
@@ -162,7 +162,7 @@ def disconnect(client_id: ClientId, topic: Topic = "mqtt", url: ServiceUrl = DEF
 def end_session(
     client_id: ClientId, topic: Topic = "mqtt", yes: Yes = False, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Disconnect a client, delete its subscriptions and its backlog, and publish its will."""
+    """End a session, drop its backlog, and publish its will."""
     with administration(url) as admin:
         found = admin.devices.get(client_id, topic=topic).summary
         subscriptions = counted(found.subscriptions, "subscription")
@@ -185,7 +185,7 @@ def list_retained(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List one level of the tree of retained messages, or search them."""
+    """List one level of retained messages, or search them."""
     with administration(url) as admin:
         found = admin.devices.list_retained(
             prefix, mqtt_filter=mqtt_filter, topic=topic, limit=limit, after=after

@@ -207,7 +207,7 @@ def unroutable(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Count the messages that reached no queue, by default in all namespaces."""
+    """Count the messages that reached no queue."""
     with administration(url) as admin:
         found = admin.exchanges.unroutable(namespace=namespace)
     if output.structured:

@@ -19,7 +19,7 @@ from magnetar.escapes import escaped_text
 from magnetar.schema_info import PROTO_TEXT, SchemaInfo
 
 app = typer.Typer(
-    help="List, show, compare, check, upload and delete the schemas of topics.",
+    help="List, compare, upload and delete the schemas of topics.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )

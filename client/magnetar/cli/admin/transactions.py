@@ -31,7 +31,7 @@ def list_transactions(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the open transactions and undecided half messages, oldest first.
+    """List open transactions and undecided half messages, oldest first.
 
     Sort by id, transactional_id, user, age, timeout or state.
     """

@@ -551,7 +551,7 @@ async def test_the_command_line_shows_the_lag_at_the_standby(sites, capsys):
 
     report(await west.admin.topics.stats("t"))
 
-    assert "consumer groups NAME BACKLOG g 2" in " ".join(capsys.readouterr().out.split())
+    assert " g Kafka group 0 2 " in " ".join(capsys.readouterr().out.split())
 
 
 async def test_a_share_group_continues_at_the_other_site(sites):

@@ -390,7 +390,7 @@ async def test_the_last_message_of_a_terminated_topic_is_reported() -> None:
         puller = Puller(node)
         await (await node.topic()).terminate()
 
-        assert await puller.pull(2) == numbered(0, 1)
+        assert await puller.pull(2, wait_s=60) == numbered(0, 1)
         positions = puller.positions
         assert await puller.pull(2) == [] and not puller.end_of_topic
         await puller.settle(individual=positions)

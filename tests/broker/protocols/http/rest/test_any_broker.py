@@ -13,6 +13,10 @@ from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import Rest
 
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
+ABSENT = ("group", "clientId", "mqttTopic", "subject", "connection")
+"""What only the clients of other protocols create."""
+NEED_MORE = ("/access/permissions", "/access/explanation", "/diff", "/retained")
+"""These need a query, a second version or an MQTT client."""
 QUESTIONS = [
     route.path
     for routes in ROUTES.values()
@@ -71,12 +75,15 @@ async def test_two_brokers_give_the_same_responses() -> None:
                     number=1,
                     version=0,
                     milliseconds=1,
+                    **dict.fromkeys(ABSENT, "absent"),
                 )
                 status, answer = await first("GET", path, allow_redirects=False)
                 again, repeated = await second("GET", path, allow_redirects=False)
 
                 assert (status, without_rates(answer)) == (again, without_rates(repeated)), path
-                assert status < (300 if topic == "plain" else 500), (path, answer)
+                exists = topic == "plain" and "absent" not in path
+                is_valid = exists and not path.endswith(NEED_MORE)
+                assert status < (300 if is_valid else 500), (path, answer)
 
         served = [
             name
