@@ -57,6 +57,7 @@ def test_the_plugin_imports_almost_nothing():
     assert not {"grpc", "asyncio", "pydantic", "magnetar.message"} & set(modules)
 
 
+@pytest.mark.extended
 def test_each_test_gets_its_own_namespace_of_one_server(tmp_path):
     (tmp_path / "test_it.py").write_text(
         """

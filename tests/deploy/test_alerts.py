@@ -61,6 +61,7 @@ SITUATIONS = {
 
 @needs("promtool")
 @pytest.mark.parametrize(("series", "firing"), SITUATIONS.values(), ids=SITUATIONS)
+@pytest.mark.extended
 def test_exactly_the_right_alerts_fire(series, firing, tmp_path):
     (tmp_path / "test.yml").write_text(
         yaml.safe_dump(

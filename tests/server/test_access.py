@@ -23,6 +23,7 @@ START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.S | re.M)
         pytest.param(f"python -W error - <<'END'\n{SDK}END", id="sdk"),
     ],
 )
+@pytest.mark.extended
 def test_a_token_that_may_only_produce(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str
 ) -> None:

@@ -18,6 +18,7 @@ __all__ = ["standalone"]
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the imitation needs Linux")
 
 
+@pytest.mark.extended
 def test_standalone_syncs_fully_and_survives_a_kill(standalone: Standalone, tmp_path: Path) -> None:
     record = tmp_path / "calls"
     module = "tests.server.imitated_macos", str(record)

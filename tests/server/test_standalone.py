@@ -88,6 +88,7 @@ def publish(standalone: Standalone, text: str) -> None:
     )
 
 
+@pytest.mark.extended
 def test_access_keys_need_no_option_and_survive_a_restart(standalone: Standalone) -> None:
     standalone.start()
     with Client(standalone.url) as client:

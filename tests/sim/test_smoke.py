@@ -53,6 +53,7 @@ def run_seeds(*arguments: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize(
     ("seeds", "repeated"), [(3, 1), pytest.param(12, 4, marks=pytest.mark.extended)]
 )
+@pytest.mark.extended
 def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repeated: int) -> None:
     first = run_seeds("--seeds", str(seeds), "--seed", "1")
     assert first.returncode == 0, first.stdout + first.stderr

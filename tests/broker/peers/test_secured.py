@@ -74,6 +74,7 @@ async def both(tmp_path, monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("token", [ROOT, PEER], ids=["superuser", "replication role"])
+@pytest.mark.extended
 async def test_messages_acknowledgements_and_grants_follow_a_failover(both, token):
     east, west = both
     for site, peer in permutations(both):

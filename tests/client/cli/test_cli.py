@@ -22,6 +22,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.extended
 def test_a_file_gives_options_by_their_names_on_the_command_line(tmp_path: Path) -> None:
     file = tmp_path / "magnetar.toml"
     file.write_text('[bookie]\nmetadata = "nowhere://x"\nid = "b1"\ndata = "/nonexistent"\n')

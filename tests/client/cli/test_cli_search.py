@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from typer.testing import CliRunner, Result
 
 from magnetar.cli.app import app
@@ -45,6 +46,7 @@ def test_a_trace_and_a_diagnosis_show_hostile_names_as_text(url):
     assert "delete traced 'billing; rm $x'" in run(url, "doctor", "traced").stdout
 
 
+@pytest.mark.extended
 def test_a_standalone_with_its_one_bookie_has_no_finding(standalone):  # noqa: F811
     standalone.start()
     with Client(standalone.url) as client, client.subscribe("healthy", "s"):

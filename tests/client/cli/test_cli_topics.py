@@ -67,6 +67,7 @@ async def test_lines_go_through_a_partitioned_topic_and_a_named_run_is_stored_on
     assert len([name for name in loaded if "many-partition-" in name]) == 4
 
 
+@pytest.mark.extended
 async def test_a_key_keeps_the_lines_together(here: Place) -> None:
     topic = await here.create("keyed", 4)
     await magnetar(here, "produce", "keyed", "-f", "-", "--key", "k", given="1\n2\n3\n")
@@ -108,6 +109,7 @@ async def test_an_event_time_is_a_point_in_time(here: Place) -> None:
     assert "'30m'; expected a time (2026-01-31T09:30, or milliseconds since 1970)" in error
 
 
+@pytest.mark.extended
 async def test_lines_are_delivered_later(here: Place) -> None:
     await magnetar(here, "produce", "later", "-m", "soon", "--deliver", "100ms")
     await magnetar(here, "produce", "later", "-m", "far", "--deliver", "2100-01-31T09:30+00:00")
@@ -117,6 +119,7 @@ async def test_lines_are_delivered_later(here: Place) -> None:
     assert waiting.deliver_at_ms == 4_105_071_000_000
 
 
+@pytest.mark.extended
 async def test_several_topics_and_patterns_are_consumed(here: Place) -> None:
     for topic in ("orders-eu", "orders-us", "zebras"):
         await magnetar(here, "produce", topic, "-m", f"of {topic}")

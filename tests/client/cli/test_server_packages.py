@@ -50,6 +50,7 @@ def test_a_command_of_clients_imports_no_server_package(foreign_modules: Path) -
     assert (done.returncode, done.stdout.split()) == (0, []), done.stderr
 
 
+@pytest.mark.extended
 def test_a_server_finds_its_own_parts_before_those_of_the_current_folder(
     foreign_modules: Path,
 ) -> None:

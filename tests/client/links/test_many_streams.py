@@ -28,6 +28,7 @@ async def strict() -> AsyncIterator[MemoryCluster]:
     await cluster.stop()
 
 
+@pytest.mark.extended
 async def test_one_client_takes_as_many_connections_as_it_needs(strict: MemoryCluster) -> None:
     async with Client(strict.url, operation_timeout_seconds=20) as client:
         producers = await asyncio.gather(

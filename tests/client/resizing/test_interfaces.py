@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import aiohttp
+import pytest
 
 import magnetar.sync
 from tests.broker.peers.sites import eventually
@@ -14,6 +15,7 @@ from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, available
 MESSAGING = "/messaging/v1/persistent/public/default/orders"
 
 
+@pytest.mark.extended
 async def test_the_blocking_sdk(cluster):
     await cluster.create(2, "s")
 

@@ -42,6 +42,7 @@ async def test_a_moved_message_keeps_all_its_fields(cluster):
     assert listed.scheduled_id == await delayed
 
 
+@pytest.mark.extended
 async def test_resent_batches_are_stored_once_when_owners_change_during_resizes(cluster):
     await cluster.create(3, "s")
     traffic = await cluster.traffic()

@@ -64,6 +64,7 @@ async def test_every_site_has_the_keys_in_order_and_ends_with_one_partition(name
             await site.drained()
 
 
+@pytest.mark.extended
 async def test_a_site_that_was_cut_off_catches_up_in_key_order_and_keeps_partitions_alive():
     async with replicated("east", "west", partitions=2) as (east, west):
         traffic = await east.resizable.traffic()
@@ -202,6 +203,7 @@ async def test_a_restored_site_gets_the_messages_of_draining_partitions_back(res
         assert (await site.admin.topics.get(TOPIC)).partitions == 2
 
 
+@pytest.mark.extended
 async def test_a_client_of_two_sites_keeps_its_order_through_resizes_and_failovers():
     policies = {"replicate_subscriptions": True, "active_cluster": "east"}
     async with replicated("east", "west", partitions=3, **policies) as (east, west):

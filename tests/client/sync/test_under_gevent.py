@@ -47,6 +47,7 @@ except magnetar.errors.NotSupported as error:
 
 
 @pytest.mark.parametrize("how", ["", "thread=False"])
+@pytest.mark.extended
 def test_greenlets_send_and_receive_beside_each_other(url: str, how: str) -> None:
     assert run(PATCHED.format(how=how) + GREENLETS, url) == ["x 20"]
 

@@ -152,6 +152,7 @@ def test_a_killed_process_is_restarted_and_none_outlives_its_parent(folder, kill
         folder.until(lambda: set(folder.pids("stop")) >= set(folder.pids("start")[1:]))
 
 
+@pytest.mark.extended
 def test_a_handler_that_hangs_does_not_keep_the_process(tmp_path, url, client, topic):
     program = f"""{JOBS}
 magnetar.worker.processes.EXIT_TIMEOUT_S = 0.1

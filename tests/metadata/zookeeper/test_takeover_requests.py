@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from contextlib import AsyncExitStack
 
+import pytest
 from kazoo.protocol.serialization import GetData
 
 from broker.settings import BrokerLimits
@@ -43,6 +44,7 @@ class _ClusterOnZooKeeper(EmbeddedCluster):
         await (self._start_bookie if name in BOOKIES else self._start_broker)(name, session)
 
 
+@pytest.mark.extended
 async def test_the_requests_per_topic(zookeeper, tmp_path, monkeypatch):
     async def no_inventory(_):
         await asyncio.Event().wait()

@@ -45,6 +45,7 @@ def without_errors(message):
 
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.request.__name__)
+@pytest.mark.extended
 def test_kio_reads_and_rebuilds_each_version_of_each_message(api):
     first = 3 if api.key == 0 else api.min_version  # Kafka 4 has removed the older ones
     for version in range(first, api.max_version + 1):

@@ -208,6 +208,7 @@ async def test_the_survivor_passes_a_lost_sites_messages_to_its_replacement(tmp_
             await north.stop()
 
 
+@pytest.mark.extended
 async def test_a_topic_that_is_newer_than_the_backup_comes_back(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         backup, later = await east.back_up(), f"{TOPIC}-later"

@@ -209,6 +209,7 @@ async def test_a_subscription_that_has_not_read_the_values_gets_them_at_the_new_
         assert keys == [*TEN][4:]
 
 
+@pytest.mark.extended
 async def test_chunked_keyless_and_delayed_messages_reach_a_rebuilt_site(tmp_path):
     def chunk(number: int, time_ms: int) -> bytes:
         fields = {"chunks": 2, "chunk_index": number, "chunked_message_id": b"%d" % time_ms}
@@ -275,6 +276,7 @@ async def test_a_lost_value_that_returns_does_not_replace_a_newer_one(tmp_path):
         assert await backlog(east) == await backlog(west) == 3
 
 
+@pytest.mark.extended
 async def test_sites_that_wrote_a_key_at_once_agree_after_a_failover(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await put(east, first="1")
@@ -423,6 +425,7 @@ async def test_a_terminated_topic_accepts_a_peers_resize_without_a_change(tmp_pa
 
 
 @pytest.mark.parametrize("older", [0, 1])
+@pytest.mark.extended
 async def test_a_failover_warns_while_a_broker_cannot_compare_values(tmp_path, monkeypatch, older):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(east, **TEN)

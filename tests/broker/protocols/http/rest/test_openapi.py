@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 from openapi_spec_validator import validate
 
 from broker.protocols.http.rest.path_parts import PLACEHOLDER, path_pattern
@@ -42,6 +43,7 @@ def test_no_route_is_hidden_by_an_earlier_one() -> None:
         )
 
 
+@pytest.mark.extended
 def test_a_broker_starts_without_the_routes() -> None:
     code = "import sys, broker.node; print(*[m for m in sys.modules if 'http.rest.' in m])"
 

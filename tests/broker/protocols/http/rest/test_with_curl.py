@@ -7,6 +7,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.programs import needs
 from tests.server.standalone import Standalone, standalone
 
@@ -18,6 +20,7 @@ __all__ = ["standalone"]
 
 
 @needs("curl")
+@pytest.mark.extended
 def test_the_documented_calls_keep_a_backlog_and_drain_it(standalone: Standalone) -> None:
     settings = SETTINGS.replace("8080", str(standalone.admin_port))
 
