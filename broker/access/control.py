@@ -249,6 +249,14 @@ class AccessControl:
         decision = await self.decide(principal.current, operation, resource)
         return not isinstance(decision, Unauthorized)
 
+    async def allows_all_in(self, principal: Principal, namespace: Resource) -> bool:
+        """Return True if `allows` needs no call for the topics and groups of a namespace."""
+        return (
+            self._authorizer is None
+            and await self.allows(principal, "tenants.get", Resource(namespace.tenant))
+            and await self._acls_that_apply(principal, namespace) is None
+        )
+
     async def topic_filter(self, principal: Principal, namespace: Resource) -> TopicFilter | None:
         """Return the filter for a list of a namespace's topics, or None if no ACL hides any."""
         acls = await self._acls_that_apply(principal, namespace) if self._enforced else None

@@ -49,7 +49,7 @@ class ClusterView:
     async def usage(self, prefix: str = "") -> ClusterUsage:
         """List the topics below `prefix` that the caller may see, without loading any."""
         reports, silent = await self._routing.at_every_broker(
-            lambda broker, _name: broker.inspection.usage(prefix)
+            lambda broker, _name: broker.inspection.usage(prefix, with_queues=False)
         )
         topics = whole_topics(row for report in reports for row in report.topics)
         members = Counter[str]()

@@ -75,11 +75,12 @@ class Inspection(Protocol):
     async def trace(self, topic: str, message_id: MessageId | ScheduledId) -> OwnerTrace:
         """Trace a message at its partition's owner."""
 
-    async def usage(self, prefix: str) -> UsageReport:
+    async def usage(self, prefix: str, *, with_queues: bool = True) -> UsageReport:
         """List the loaded topics and the broker's share of all topics, without loading any.
 
         `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`. A topic's full name selects that topic if
-        it is loaded here; release 0.3 then lists nothing.
+        it is loaded here; release 0.3 then lists nothing. Without `with_queues`, a row may lack
+        `queue`, which costs as much as all its other fields.
         """
 
     async def queue_figures(self, prefix: str) -> FiguresReport:

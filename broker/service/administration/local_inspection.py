@@ -98,7 +98,7 @@ class LocalInspection:
     async def history(self, since_ms: int) -> list[BrokerSample]:
         return self._broker.history.since(since_ms)
 
-    async def usage(self, prefix: str) -> UsageReport:
+    async def usage(self, prefix: str, *, with_queues: bool = True) -> UsageReport:
         broker, now_s = self._broker, self._clock.monotonic_s()
         me = broker.settings.broker_id
         if "://" in prefix:
@@ -107,8 +107,13 @@ class LocalInspection:
         await broker.inventory.settle()
         listed = _visible(broker.inventory.topics(), prefix, broker.access)
         loaded = _visible(broker.registry.all(), prefix, broker.access)
-        rows = [usage_of_listed(one) async for one in listed]
-        rows += [usage_of_loaded(one, me, now_s) async for one in loaded if not one.closing]
+        rows = [
+            usage_of_loaded(one, me, now_s, with_queue=with_queues)
+            async for one in loaded
+            if not one.closing
+        ]
+        here = {one.name for one in rows}
+        rows += [usage_of_listed(one) async for one in listed if one.name not in here]
         members = await self.groups.members_by_topic(prefix)
         return UsageReport(rows, broker.inventory.complete, members)
 
@@ -214,10 +219,11 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
     behind = [one for one in behind if not is_delaying(topic, one)]
     backlog = sum(one.backlog_messages for one in behind)
     links = topic.replication.peers() if topic.policies.replication_clusters else ()
+    has_quota = max(topic.policies.backlog_quota_bytes, topic.policies.backlog_quota_age_ms) >= 0
     if (
         topic.log.managed.blocked_reason
         or topic.schedule.blocked_reason
-        or topic.quota.status().problem
+        or (has_quota and topic.quota.status().problem)
         or topic.quota.evicted
         or topic.forward_queues.problems
         or ((exchange := topic.features.get(MqttExchange)) and exchange.problem)
@@ -232,12 +238,13 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         return _UNATTENDED, backlog
     lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
     lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)
-    # An age of 0 is unknown until the statistics are read.
-    lags_s += (
-        (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
-        for one in topic.backlogs.stats()
-        if one.kind not in OTHER_KINDS
-    )
+    if topic.log.transactions.open or any(True for one in topic.features for _ in one.holds()):
+        # An age of 0 is unknown until the statistics are read.
+        lags_s += (
+            (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
+            for one in topic.backlogs.stats()
+            if one.kind not in OTHER_KINDS
+        )
     if _may_lose_messages(topic, now_ms):
         lags_s.append(LAGGING_S)
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)

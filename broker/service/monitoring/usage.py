@@ -11,6 +11,7 @@ from broker.features.queues.feature import Queues
 from broker.features.queues.owned_queue import LinkedConsumer
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.topic.topic import Topic
+from broker.topic.traffic import WINDOW_S
 from magnetar.admin.exchange_values import QueueConsumer
 from magnetar.admin.topic_values import ReplicationStats, Traffic
 from magnetar.dead_letter import REDRIVE
@@ -61,7 +62,9 @@ class TopicUsage(NamedTuple):
         return self.backlog_messages + self.feature_backlog_messages
 
 
-def usage_of_loaded(topic: Topic, owner: str, now_s: float) -> TopicUsage:
+def usage_of_loaded(
+    topic: Topic, owner: str, now_s: float, *, with_queue: bool = True
+) -> TopicUsage:
     subscriptions = topic.state.subscriptions
     redrive = subscriptions.get(REDRIVE)
     own, *of_features = topic.holds.backlogs()
@@ -78,10 +81,10 @@ def usage_of_loaded(topic: Topic, owner: str, now_s: float) -> TopicUsage:
         consumers=sum(len(one.consumers) for one in subscriptions.values())
         + sum(one.consumers for one in topic.features),
         scheduled_messages=topic.schedule.count,
-        incoming_per_second=topic.publishing.traffic.read(now_s).messages_per_second,
-        outgoing_per_second=sum(one.read(now_s).messages_per_second for one in traffic),
+        incoming_per_second=topic.publishing.traffic.rates(now_s, WINDOW_S)[0],
+        outgoing_per_second=sum(one.rates(now_s, WINDOW_S)[0] for one in traffic),
         replication=topic.replication.peers() if topic.policies.replication_clusters else (),
-        queue=_loaded_queue(topic, owner, now_s),
+        queue=_loaded_queue(topic, owner, now_s) if with_queue else None,
     )
 
 

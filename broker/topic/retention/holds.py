@@ -160,13 +160,12 @@ class Holds:
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""
-        own = self._topic.state.subscriptions.values()
-        unattended = (one for one in own if not one.consumers and one.name != REDRIVE)
-        total = KindBacklog(
-            SUBSCRIPTION.code,
-            sum(one.backlog_messages for one in own),
-            sum(one.backlog_messages for one in unattended),
-        )
+        messages = unattended = 0
+        for one in self._topic.state.subscriptions.values():
+            messages += (backlog := one.backlog_messages)
+            if not one.consumers and one.name != REDRIVE:
+                unattended += backlog
+        total = KindBacklog(SUBSCRIPTION.code, messages, unattended)
         return [total, *filter(None, (one.backlog() for one in self._topic.features))]
 
     def preventing_deletion(self) -> list[Hold]:

@@ -6581,19 +6581,22 @@ class ListTopicUsageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PREFIX_FIELD_NUMBER: _builtins.int
+    SKIP_QUEUES_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """TENANT/, TENANT/NAMESPACE/ or a topic's full name. Empty means all topics."""
+    skip_queues: _builtins.bool
     forwarded: _builtins.bool
     def __init__(
         self,
         *,
         prefix: _builtins.str = ...,
+        skip_queues: _builtins.bool = ...,
         forwarded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "prefix", b"prefix", "skip_queues", b"skip_queues"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -88,7 +88,9 @@ class InspectionCalls:
     async def ListTopicUsage(
         self, request: pb.ListTopicUsageRequest, reply: pb.ListTopicUsageReply
     ) -> None:
-        rows, reply.complete, members = await self._here.usage(request.prefix)
+        rows, reply.complete, members = await self._here.usage(
+            request.prefix, with_queues=not request.skip_queues
+        )
         reply.group_members.update(members)
         for number, row in enumerate(rows, 1):
             # The codec is too slow for a row per topic.
@@ -153,8 +155,8 @@ class RemoteInspection:
         targets = tuple(read(TraceTarget, one) for one in reply.targets)
         return OwnerTrace(read(MessageTrace, reply.trace), targets)
 
-    async def usage(self, prefix: str) -> UsageReport:
-        request = pb.ListTopicUsageRequest(prefix=prefix)
+    async def usage(self, prefix: str, *, with_queues: bool = True) -> UsageReport:
+        request = pb.ListTopicUsageRequest(prefix=prefix, skip_queues=not with_queues)
         reply = await invoke(self._transport, "ListTopicUsage", request, pb.ListTopicUsageReply)
         rows = []
         for number, one in enumerate(reply.topics, 1):

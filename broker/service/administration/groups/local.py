@@ -70,6 +70,9 @@ class Visibility:
             self._sees_all = await self._access.allows(self._principal, "cluster.state", Resource())
         return self._sees_all
 
+    async def sees_all_in(self, namespace: Resource) -> bool:
+        return await self._access.allows_all_in(self._principal, namespace)
+
     async def sees_group(self, namespace: Resource, group: str) -> bool:
         return await self.sees_all() or await self._access.allows(
             self._principal, "groups.get", namespace.with_group(group)
@@ -321,6 +324,8 @@ def _stored_rows(_topic: TopicRecord, records: Sequence[Any]) -> list[GroupRow]:
 
 async def _visible(report: CoordinatorGroups, visibility: Visibility) -> list[GroupRow]:
     namespace, parent, rows = namespace_of(report.topic), report.topic.rpartition("/")[0], []
+    if await visibility.sees_all_in(namespace):
+        return report.groups
     async for row in _in_turns(report.groups):
         if await visibility.sees_group(namespace, row.name):
             pairs = zip(row.topics, row.topics_created_ms, strict=True)

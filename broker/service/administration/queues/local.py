@@ -102,7 +102,7 @@ class LocalQueues:
         """Return the worst findings of those topics that are queues."""
         found, missing = [], set[tuple[str, str | None]]()
         async for topic in topics:
-            if (queue := _queue_in(topic)) is None or queue.queue.holds_delayed:
+            if (queue := _queue_in(topic)) is None or not _may_have_problem(queue):
                 continue
             symptoms = self._symptoms(queue)
             for one in queue_rules.of_queue(symptoms):
@@ -148,6 +148,14 @@ def is_delaying(topic: Topic, subscription: Subscription) -> bool:
 def _queue_in(topic: Topic) -> OwnedQueue | None:
     feature = topic.features.get(Queues)
     return None if feature is None or topic.closing else feature.own
+
+
+def _may_have_problem(queue: OwnedQueue) -> bool:
+    """Rule out most queues, which are empty and have no rule that discards messages."""
+    declared = queue.queue
+    has_rule = declared.rules.limits_length or declared.rules.dead_letter_exchange is not None
+    has_work = queue.subscription.backlog_messages or queue.dead_letters.problem
+    return bool(has_rule or has_work) and not declared.holds_delayed
 
 
 def _figures_of(topic: Topic, queue: OwnedQueue) -> QueueFigures:

@@ -14,7 +14,7 @@ from tests.broker.protocols.http.console.world import World, in_process, namespa
 
 @pytest.fixture
 async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    async def unknown_call(*_: object) -> None:
+    async def unknown_call(*_: object, **__: object) -> None:
         raise NotSupported("no such call")
 
     for name in ("usage", "symptoms", "history"):

@@ -53,7 +53,7 @@ def test_each_broker_counts_the_busy_messages_of_every_queue(apis, connect):
 def test_an_owner_of_release_0_3_gives_the_same_counts(api, connect, monkeypatch):
     usage = LocalInspection.usage
 
-    async def without_queues(self, prefix):
+    async def without_queues(self, prefix, **_):
         rows = [] if "://" in prefix else (await usage(self, prefix)).topics
         return UsageReport([row._replace(queue=None) for row in rows], True)
 
