@@ -8,6 +8,7 @@ import time
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from magnetar.admin.acl_values import Acl
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
@@ -157,6 +158,10 @@ async def test_a_tenant_sees_only_its_groups_and_the_list_loads_nothing(all_port
         for page in ("group", "group-reset"):
             assert (await visitor.get(page, **names)).status == 403
         assert loaded() == []
+
+        denial = Acl(f"User:{mine}", "describe", "group", f"group-of-{mine}", permission="deny")
+        await world.client.admin.acls.create(f"{mine}/sales", [denial])
+        await visitor.until("There is no group", "groups")
 
 
 async def _backlogs(world: World, topic: str) -> list[int]:
