@@ -53,8 +53,11 @@ LISTS: Final = {
 """Each page, with the kind of name by which its rows are searched."""
 KEEP_LOADED: Final = ("--set", "idle_unload_s=86400")
 """An unload during the measurement would hide a topic that a page loads."""
-SHORT_LINKS: Final = ("--set", "exchanges.idle_s=1")
-"""A declaration opens a link to its queue. Pinging thousands of them would slow the set-up."""
+SHORT_LINKS: Final = ("--set", "exchanges.idle_s=15")
+"""A declaration opens a link to its queue. Pinging thousands of them would slow the set-up.
+
+It must exceed `maintenance_interval_s`, or all queues lose the lease on their policies each time.
+"""
 ONE_COPY: Final = dict.fromkeys(("ensemble_size", "write_quorum", "ack_quorum"), "1")
 """More copies would only slow the set-up, because the pages write nothing."""
 TARGETS: Final = (
