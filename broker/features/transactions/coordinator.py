@@ -248,11 +248,14 @@ class TransactionCoordinator:
         """
         async with self.request():
             found = self.store.unfinished.get(transaction_id)
-            status = self.store.outcome_of(transaction_id) if found is None else found.status
-            if found is not None and tenants:
-                _check_tenants(found, tenants)
-            elif tenants and TopicName.parse(self._host.name).tenant not in tenants:
-                status = None  # which tenants it has used is forgotten
+            if found is None:
+                status, used = self.store.outcome_of(transaction_id)
+                if tenants and tenants.isdisjoint({*used, TopicName.parse(self._host.name).tenant}):
+                    status = None
+            else:
+                status = found.status
+                if tenants:
+                    _check_tenants(found, tenants)
             if status is None:
                 raise TransactionNotFound(f"{shown(transaction_id)} has ended, or is unknown")
             if found is not None and status is Status.OPEN:

@@ -43,8 +43,8 @@ class TransactionStore:
         self.by_transactional_id: dict[str, Unfinished] = {}
         self.outcomes: OrderedDict[int, Status] = OrderedDict()
         """The finished transactions without a transactional id, oldest first."""
-        self._recent: OrderedDict[int, Status] = OrderedDict()
-        """The last finished ones with a transactional id, for operators. A snapshot omits them."""
+        self._recent: OrderedDict[int, tuple[Status, set[str]]] = OrderedDict()
+        """The last finished ones and their tenants, for operators. A snapshot omits them."""
         self.producers: dict[str, ProducerStored] = {}
         self.time_ms = 0
         """The latest time of a transaction's beginning or of a producer's use."""
@@ -69,11 +69,13 @@ class TransactionStore:
                 finished = self.unfinished.pop(transaction_id, None)
                 if finished is not None and finished.info.transactional_id:
                     del self.by_transactional_id[finished.info.transactional_id]
-                    self._recent[transaction_id] = status
-                    if len(self._recent) > RECENT_OUTCOMES:
-                        self._recent.popitem(last=False)
                 else:
                     self.outcomes[transaction_id] = status
+                topics = finished.participants if finished else ()
+                tenants = {one.partition("://")[2].partition("/")[0] for one in topics}
+                self._recent[transaction_id] = status, tenants
+                if len(self._recent) > RECENT_OUTCOMES:
+                    self._recent.popitem(last=False)
             case ProducerStored():
                 self.producers[record.transactional_id] = record
                 self.time_ms = max(self.time_ms, record.used_ms)
@@ -95,9 +97,9 @@ class TransactionStore:
         following = info.producer._replace(epoch=info.producer.epoch + 1)
         return replace(stored, producer=following, previous=info.producer)
 
-    def outcome_of(self, transaction_id: int) -> Status | None:
-        """Return how a finished transaction ended, or None if that is forgotten."""
-        return self.outcomes.get(transaction_id, self._recent.get(transaction_id))
+    def outcome_of(self, transaction_id: int) -> tuple[Status | None, set[str]]:
+        """Return how a finished transaction ended and the tenants that it used, as far as known."""
+        return self._recent.get(transaction_id) or (self.outcomes.get(transaction_id), set())
 
     def forget_outcomes(self, kept: int) -> None:
         """Forget the oldest finished transactions, until `kept` remain."""

@@ -23,7 +23,7 @@ class GroupSummary:
         members: The number of members.
         topics: The topics that it subscribes to or has offsets in, by name in the namespace.
         lag: The number of messages after its offsets.
-        is_lag_complete: False if the lag in some partitions is unknown. `describe` finds it.
+        is_lag_complete: False if the lag in some partitions is unknown. `get` finds it.
     """
 
     namespace: str

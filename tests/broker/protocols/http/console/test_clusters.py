@@ -11,6 +11,9 @@ from broker.protocols.http.console.serving import PAGES
 from tests.broker.protocols.http.console.world import Visitor, in_processes, namespace_of, tenant_of
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 
+OF_OTHER_CLIENTS = ("group", "group-reset", "queue", "device", "connection", "user", "subject")
+"""The pages about one thing that this cluster does not have."""
+
 
 async def test_the_lag_of_a_peer_is_shown_and_a_message_traced_to_it() -> None:
     async with (
@@ -43,6 +46,8 @@ async def test_a_dead_broker_shows_as_such_and_every_page_still_loads(tmp_path: 
         for name in PAGES:
             page = await root.get(name, **names, subscription="billing")
             needs_owner = "topic" in PAGES[name].scope
-            assert page.status == 200 or (needs_owner and "Not available" in page.text), name
+            lacks_subject = name in OF_OTHER_CLIENTS and page.status in (400, 404)
+            is_loaded = page.status == 200 or lacks_subject
+            assert is_loaded or (needs_owner and "Not available" in page.text), name
         await root.until("broker-2 down", "servers")
         await root.until("Stored messages 8", "topic", topic=topic)
