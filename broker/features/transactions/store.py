@@ -71,8 +71,8 @@ class TransactionStore:
                     del self.by_transactional_id[finished.info.transactional_id]
                 else:
                     self.outcomes[transaction_id] = status
-                topics = finished.participants if finished else ()
-                tenants = {one.partition("://")[2].partition("/")[0] for one in topics}
+                used = finished.participants if finished else ()
+                tenants = {one.partition("://")[2].partition("/")[0] for one in used}
                 self._recent[transaction_id] = status, tenants
                 if len(self._recent) > RECENT_OUTCOMES:
                     self._recent.popitem(last=False)
