@@ -125,6 +125,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     keeping = sorted(
         (one for one in topic.holds.in_log() if one.keeps), key=lambda one: one.ordinal
     )
+    shown = [(one.ordinal, _holder(topic, one)) for one in keeping[:SHOWN_HOLDS]]
     consumed = topic.holds.log_kept_from()
     deletable = await topic.retention.deletable(consumed)
     unretained = await topic.retention.count_unretained(deletable, consumed)
@@ -137,7 +138,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
         first = await log.first_ordinal_of(info.ledger_id)
         end = None if following is None else await log.first_ordinal_of(following.ledger_id)
         end = log.end_ordinal if end is None else end
-        holders = [_holder(topic, one) for one in keeping[:SHOWN_HOLDS] if one.ordinal < end]
+        holders = [holder for ordinal, holder in shown if ordinal < end]
         if not info.closed_ms:
             holders.insert(0, Holder(Reason.OPEN, Reason.OPEN.value))
         if not holders and info.ledger_id in kept:
