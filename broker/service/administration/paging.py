@@ -1,6 +1,7 @@
 """Searches, sorts and pages a list whose rows are spread over the brokers.
 
 Each broker sends only its rows up to the end of the page, and the broker of the caller merges them.
+A list whose rows are joined from several brokers uses `Columns.page_of` instead.
 """
 
 from __future__ import annotations
