@@ -24,7 +24,7 @@ from broker.protocols.rocketmq.producing import Producing
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.protocols.rocketmq.routes import Routes
 from broker.protocols.rocketmq.telemetry import Telemetry
-from magnetar.errors import InvalidFrame, NotSupported
+from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 
 SERVICE: Final = "apache.rocketmq.v2.MessagingService"
 MAX_CONTROL_BYTES: Final = 1 << 20
@@ -88,7 +88,7 @@ class Service:
 
     async def _call(self, method: Method, _requests: object, context: Any) -> None:
         try:
-            caller = self.telemetry.on_connection(await authenticate(self._broker, context))
+            caller = self.telemetry.on_connection(await self._authenticate(context))
             self.renewals.seen(caller)
             response = await method(caller, context)
         except _Gone:
@@ -98,6 +98,17 @@ class Service:
         if response is not None:
             with suppress(_Gone):
                 await _write(context, response)
+
+    async def _authenticate(self, context: Any) -> Caller:
+        try:
+            return await authenticate(self._broker, context)
+        except MagnetarError:
+            # If a call ends while its client still writes, gRPC's Python client reports an internal
+            # error instead of the response.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
+                    await context.read()
+            raise
 
     def _unary(
         self, kind: type[Request], handle: Callable[[Caller, Request], Awaitable[Message]]
