@@ -50,6 +50,7 @@ from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
+from magnetar.runtime.object_store import ObjectStore
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.brokers import AMQP, GRPC, GRPC_TLS, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ, listener_key
@@ -91,7 +92,9 @@ class BrokerNode:
         defaults: TopicPolicies | None = None,
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
         tls: Tls | None = None,
+        object_store: ObjectStore | None = None,
     ) -> None:
+        self._object_store = object_store
         self.settings = settings
         self.keys = ClusterKeys()
         self._store = store
@@ -259,6 +262,7 @@ class BrokerNode:
             send_step=partial(send_step, self._peers),
             open_link=partial(GrpcStream, self._peers),
             dialer=SdkDialer(self._peer_links),
+            object_store=self._object_store,
             on_replaced=self._on_replaced,
         )
         self.broker = Broker(context)

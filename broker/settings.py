@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ledger.limits import BookieClientLimits, LedgerLimits
+from ledger.offload.limits import OffloadLimits
 from magnetar.enums import AccessControlMode
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
@@ -1211,3 +1212,4 @@ class BrokerSettings:
     exchanges: ExchangeLimits = group(ExchangeLimits, "exchanges")
     mqtt: MqttLimits = group(MqttLimits, "mqtt")
     rocketmq: RocketMqLimits = group(RocketMqLimits, "rocketmq")
+    offload: OffloadLimits = group(OffloadLimits, "offload")

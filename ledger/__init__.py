@@ -45,8 +45,9 @@ The logs of a topic:
 - ``retained_store``: stores the retained MQTT messages
 - ``spill_store``: stores what does not fit into the memory of a temporary queue
 - ``run_writer``: writes a ledger of sorted delayed, compacted, retained or spilled messages
+- ``offloaded_ledgers``: moves closed ledgers to an object store
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
 - ``warm_start``: prepares a broker to take over a topic quickly
 
-The subpackage ``repair`` re-replicates ledgers.
+The subpackage ``repair`` re-replicates ledgers, and ``offload`` stores them as objects.
 """

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import ClassVar, Final
 
@@ -24,6 +25,8 @@ from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.invariant import invariant
 from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
+from ledger.offload.reader import OffloadedReader
+from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.retained_store import RetainedStore
@@ -33,7 +36,7 @@ from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
 from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
 from magnetar.concurrency.together import all_done
-from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced, LedgerNotFound
+from magnetar.errors import EntryNotFound, EntryUnknown, LedgerError, LedgerFenced, LedgerNotFound
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
@@ -70,8 +73,10 @@ class ManagedLog(LogPositions):
         state_records: Sequence[bytes],
         schedule_readers: Sequence[ReadHandle],
         on_fenced: Callable[[LedgerError], None],
+        offloading: Offloading | None = None,
     ) -> None:
         self._owned = owned
+        self._offloading = offloading
         self._ledgers = ledgers
         self._clock = clock
         self._policy = policy
@@ -120,6 +125,7 @@ class ManagedLog(LogPositions):
         on_fenced: Callable[[LedgerError], None],
         may_take: MayTake = allow_any_owner,
         warm: WarmStart | None = None,
+        offloading: Offloading | None = None,
     ) -> ManagedLog:
         """Take ownership of an existing topic, given by its full name, and open its log.
 
@@ -141,7 +147,9 @@ class ManagedLog(LogPositions):
         if recovered:
             now_ms = clock.wall_ms()
             await owned.update(lambda record: _with_ended(record, recovered, now_ms, now_ms))
-        log = cls(owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced)
+        log = cls(
+            owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced, offloading
+        )
         log._recovered = tuple(recovered)
         # The old owner may have rolled since the id was reserved.
         if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
@@ -214,6 +222,20 @@ class ManagedLog(LogPositions):
         return RetainedStore(
             self._owned, self._ledgers, lambda: self._policy.quorums, self.update_record
         )
+
+    def offloaded_ledgers(self, offloading: Offloading) -> OffloadedLedgers:
+        """Return the steps that move the topic's ledgers to the object store."""
+        return OffloadedLedgers(self._owned, self._ledgers, offloading, self.update_record)
+
+    def offloaded_reader(self, info: LedgerInfo) -> OffloadedReader:
+        """Return a reader of the ledger's object. Raises EntryUnknown if there is no store."""
+        assert info.offload is not None
+        if self._offloading is None:
+            raise EntryUnknown(
+                f"ledger {info.ledger_id} of {self.record.name} was offloaded, but this broker has"
+                " no object store; start all brokers with --object-store"
+            )
+        return OffloadedReader(self._offloading.store, info, info.offload)
 
     def bytes_of(self, info: LedgerInfo) -> int:
         """Return the total size of a ledger's entries, or 0 if it is unknown.
@@ -347,14 +369,14 @@ class ManagedLog(LogPositions):
         The topic's metadata keeps these ids until the ledgers are deleted. Working in batches keeps
         it small.
         """
-        gone: list[LedgerId] = []
+        gone: list[LedgerInfo] = []
 
         def without_consumed(record: TopicRecord) -> TopicRecord:
             gone.clear()
             for info in record.ledgers[:TRIM_BATCH_SIZE]:
                 if not _is_before(info, keep_from):
                     break
-                gone.append(info.ledger_id)
+                gone.append(info)
             if not gone:
                 return record
             return with_doomed(
@@ -363,15 +385,18 @@ class ManagedLog(LogPositions):
                     ledgers=record.ledgers[len(gone) :],
                     trimmed_ledgers=record.trimmed_ledgers + len(gone),
                 ),
-                gone,
+                (info.ledger_id for info in gone if info.on_bookies),
             )
 
         await self.update_record(without_consumed)
-        for ledger_id in gone:
+        if self._offloading is not None:
+            self._offloading.cleaner.removed(info.ledger_id for info in gone if info.offload)
+        ledger_ids = [info.ledger_id for info in gone]
+        for ledger_id in ledger_ids:
             self._readers.pop(ledger_id, None)
             self._learned_bytes.pop(ledger_id, None)
             self._first_ordinals.pop(ledger_id, None)
-        return gone
+        return ledger_ids
 
     async def maintain(self) -> None:
         """Record newly known ledger sizes, and retry failed deletions. Raises LedgerFenced."""
@@ -470,14 +495,14 @@ class ManagedLog(LogPositions):
             if found and size_bytes >= max_bytes:
                 break
             try:
-                entries = await self._read_ledger(
+                bodies = await self._read_ledger(
                     position, max_entries - len(found), max_bytes - size_bytes
                 )
             except LedgerError as error:
                 if found:
                     break  # return the intact entries first; the next read raises the error
-                if not isinstance(error, (LedgerNotFound, EntryNotFound)) or self._has_ledger(
-                    position.ledger_id
+                if self.record.ledger(position.ledger_id) is not None or not isinstance(
+                    error, LedgerNotFound | EntryNotFound | EntryUnknown
                 ):
                     raise
                 # The ledger was trimmed during the read, so continue with the next one.
@@ -485,19 +510,43 @@ class ManagedLog(LogPositions):
                     break
                 position = following
                 continue
-            for entry in entries:
-                found.append(LogEntry(Position(position.ledger_id, entry.entry_id), entry.body))
-                size_bytes += len(entry.body)
+            for entry_id, body in enumerate(bodies, position.entry_id):
+                found.append(LogEntry(Position(position.ledger_id, EntryId(entry_id)), body))
+                size_bytes += len(body)
             following = self.position_after(found[-1].position)
             if following.ledger_id == position.ledger_id:
                 break
             position = following
         return found
 
-    def _has_ledger(self, ledger_id: LedgerId) -> bool:
-        return any(info.ledger_id == ledger_id for info in self.record.ledgers)
-
     async def _read_ledger(
+        self, position: Position, max_entries: int, max_bytes: int
+    ) -> list[bytes]:
+        """Read from the bookies while they have the ledger, and otherwise from its object."""
+        info = self.record.ledger(position.ledger_id)
+        if info is None or info.on_bookies:
+            try:
+                entries = await self._read_bookies(position, max_entries, max_bytes)
+                return [entry.body for entry in entries]
+            except (EntryNotFound, EntryUnknown, LedgerNotFound):
+                info = self.record.ledger(position.ledger_id)  # it may have moved meanwhile
+                if info is None or info.offload is None:
+                    raise
+                if info.on_bookies:
+                    with suppress(LedgerError):  # a lost object says nothing about the bookies
+                        return await self._read_object(info, position, max_entries, max_bytes)
+                    raise EntryUnknown(
+                        f"cannot read ledger {info.ledger_id} from the bookies or from its object"
+                    ) from None
+        self._readers.pop(position.ledger_id, None)
+        return await self._read_object(info, position, max_entries, max_bytes)
+
+    async def _read_object(
+        self, info: LedgerInfo, position: Position, max_entries: int, max_bytes: int
+    ) -> list[bytes]:
+        return await self.offloaded_reader(info).read(position.entry_id, max_entries, max_bytes)
+
+    async def _read_bookies(
         self, position: Position, max_entries: int, max_bytes: int
     ) -> list[StoredEntry]:
         ledger_id, first = position.ledger_id, position.entry_id

@@ -24,6 +24,7 @@ Repositories:
 - `partitioned_topics`: the number of partitions of each topic
 - `compaction`: the part of a topic's record about its compacted messages
 - `retained`: the part of a topic's record about its retained MQTT messages
+- `offloads`: the object of an offloaded ledger, and the cluster's object store
 - `layouts`: the partitions that the producers of a resized topic use
 - `subscriptions`: subscriptions to several partitions or topics
 - `share_groups`: the configs and topics of Kafka's share groups
@@ -50,6 +51,7 @@ Upgrades, backups and security:
 
 - `levels`: finds the newest data format that all running processes can read
 - `held_level`: keeps brokers on the old data format for a while after a rolling upgrade
+- `backups`: the running backup
 - `bookie_marks`: detects that a bookie's disk or the metadata was restored from a backup
 - `restorations`: records each time that the metadata was restored from a backup
 - `gaps`: the offsets that a topic has skipped after such restores

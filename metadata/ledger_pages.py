@@ -22,7 +22,7 @@ import asyncio
 import contextlib
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -30,15 +30,18 @@ from magnetar.errors import AlreadyExists, InvalidFrame, NotEmpty, NotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.cas import create_settled, delete_settled
-from metadata.records import Json, RecordReader, encode_record
+from metadata.offloads import Offload, decode_offload, encode_offload
+from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
 
 PAGE_LEDGERS: Final = 500
 """The number of ledgers in one page, a metadata node that holds part of a topic's ledger list.
 
 When a topic's record lists twice this many ledgers, the older half moves to a new page. This keeps
-the record within 72 KB.
+the record within 72 KB, or 230 KB if all are offloaded.
 """
+OFFLOAD_FORMAT_VERSION: Final = 3
+"""The format version of pages and topic records with offloads, which older releases must refuse."""
 NAME_BYTES: Final = 8
 AT_ONCE: Final = 16
 """The number of pages (nodes with parts of a topic's ledger list) that are read, written or deleted
@@ -56,6 +59,12 @@ class LedgerInfo:
     first_ordinal: int = 0
     closed_ms: int = 0
     last_append_ms: int = 0
+    offload: Offload | None = field(default=None, kw_only=True)
+
+    @property
+    def on_bookies(self) -> bool:
+        """Whether the ledger has a record of its own, and entries on bookies."""
+        return self.offload is None or self.offload.on_bookies
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +157,9 @@ def is_obsolete(name: str, version: int) -> bool:
 
 
 def encode_page(ledgers: Iterable[LedgerInfo]) -> bytes:
-    return encode_record({"ledgers": [encode_info(info) for info in ledgers]})
+    infos = [*ledgers]
+    version = OFFLOAD_FORMAT_VERSION if any(info.offload for info in infos) else FORMAT_VERSION
+    return encode_record({"ledgers": [encode_info(info) for info in infos]}, version=version)
 
 
 def decode_page(value: bytes) -> tuple[LedgerInfo, ...]:
@@ -156,7 +167,8 @@ def decode_page(value: bytes) -> tuple[LedgerInfo, ...]:
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
-    return tuple(map(decode_info, RecordReader("page of ledgers", value).items("ledgers")))
+    reader = RecordReader("page of ledgers", value, OFFLOAD_FORMAT_VERSION)
+    return tuple(map(decode_info, reader.items("ledgers")))
 
 
 def encode_info(info: LedgerInfo) -> Json:
@@ -168,16 +180,20 @@ def encode_info(info: LedgerInfo) -> Json:
         info.first_ordinal,
         info.closed_ms,
         info.last_append_ms,
+        *([] if info.offload is None else [encode_offload(info.offload)]),
     ]
 
 
 def decode_info(part: Any) -> LedgerInfo:
     """Decode a ledger from its array. Raises InvalidFrame if it is malformed."""
+    offload = None
+    if isinstance(part, list) and len(part) == 7 and isinstance(part[6], list):
+        part, offload = part[:6], decode_offload(part[6])
     if not isinstance(part, list) or len(part) < 6 or not all(type(n) is int for n in part):
         raise InvalidFrame(
             f"malformed ledger in a stored topic record: expected 6 integers, got {part!r:.100}"
         )
-    return LedgerInfo(LedgerId(part[0]), *part[1:6])
+    return LedgerInfo(LedgerId(part[0]), *part[1:6], offload=offload)
 
 
 class LedgerPages:

@@ -131,6 +131,8 @@ EXTENDED_FILTERS: Final = 13
 """The format version from which a stored filter can use all of RocketMQ's SQL grammar."""
 GROUP_POLICIES: Final = 13
 """The format version from which policies choose the order and the start of RocketMQ's groups."""
+OFFLOAD: Final = 13
+"""The format version from which the ledgers of topics can be in an object store."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

@@ -22,10 +22,11 @@ from magnetar.errors import AlreadyExists, BadVersion, InvalidArgument, NotFound
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.layouts import Layout, decode_layout, encode_layout
+from metadata.ledger_pages import OFFLOAD_FORMAT_VERSION
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Cancel, MetadataStore
 from metadata.topic_nodes import TopicNodes, TopicVersion
-from metadata.topics import TOPIC_FORMAT_VERSION, TopicRecord, decode_topic, names_in_buckets
+from metadata.topics import TopicRecord, decode_topic, names_in_buckets
 
 MAX_PARTITIONS: Final = 10_000
 MAX_CONFLICTS: Final = 10
@@ -96,7 +97,7 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
-    reader = RecordReader("topic", value, TOPIC_FORMAT_VERSION)
+    reader = RecordReader("topic", value, OFFLOAD_FORMAT_VERSION)
     partitions = reader.take("partitions")
     if partitions is None:
         return decode_topic(value)

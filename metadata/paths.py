@@ -34,6 +34,8 @@
     /ledgers/restored                           when the metadata was restored from a backup
     /ledgers/unclaimed/LEDGER                   a ledger whose record was lost in that restore
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
+    /object-store                               the cluster's folder and marker in its object store
+    /running-backup             (ephemeral)     the backup that is being made
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
     /bookies/marks/BOOKIE                       how far a bookie's log is synced
@@ -62,6 +64,8 @@ from magnetar.ids import BookieId, BrokerId, LedgerId
 CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
 HELD_LEVEL: Final = "/held-level"
+OBJECT_STORE: Final = "/object-store"
+RUNNING_BACKUP: Final = "/running-backup"
 PEERS: Final = "/peers"
 TENANT_USERS: Final = "/users/tenants"
 CLUSTER_POLICIES: Final = "/policies/cluster"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Any, Final
@@ -16,6 +17,7 @@ from metadata.compaction import NOT_COMPACTED, Compaction, decode_compaction, en
 from metadata.gaps import NO_GAPS, Gaps, decode_gaps, encode_gaps
 from metadata.layouts import Marks, decode_mark, encode_mark
 from metadata.ledger_pages import (
+    OFFLOAD_FORMAT_VERSION,
     PAGE_LEDGERS,
     LedgerPages,
     PageName,
@@ -26,7 +28,7 @@ from metadata.ledger_pages import (
 )
 from metadata.ledger_pages import LedgerInfo as LedgerInfo
 from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
 from metadata.retained import NO_RETAINED, RetainedLedgers, decode_retained, encode_retained
 from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import Cancel, KnownVersion, MetadataStore, child_names
@@ -43,6 +45,8 @@ NO_LEDGER_ID: Final = LedgerId(-1)
 """The `last_ledger_id` of a topic that never had a ledger."""
 BUCKETS_AT_ONCE: Final = 16
 """The number of hash buckets (folders of topic nodes) that are listed at the same time."""
+
+TOPICS_AT_ONCE: Final = 64
 
 NOTHING_COVERED = (-1, -1)
 
@@ -123,6 +127,18 @@ class TopicRecord:
     gaps: Gaps = field(default=NO_GAPS, kw_only=True)
     keeps_limits: bool = field(default=False, kw_only=True)
     retained: RetainedLedgers = field(default=NO_RETAINED, kw_only=True)
+    offload_below: int = field(default=0, kw_only=True)
+    """An operator has asked to offload the ledgers with lower ids. It is 0 once that is done."""
+
+    def ledger(self, ledger_id: int) -> LedgerInfo | None:
+        """Return the ledger of the log that has this id, or None."""
+        at = bisect_left(self.ledgers, ledger_id, key=lambda info: info.ledger_id)
+        return next((one for one in self.ledgers[at : at + 1] if one.ledger_id == ledger_id), None)
+
+    def with_ledger(self, changed: LedgerInfo) -> TopicRecord:
+        """Return the record with `changed` in place of the ledger that has its id."""
+        ledgers = (changed if one.ledger_id == changed.ledger_id else one for one in self.ledgers)
+        return replace(self, ledgers=tuple(ledgers))
 
     @property
     def has_schedule(self) -> bool:
@@ -138,10 +154,10 @@ class TopicRecord:
 
     @property
     def every_ledger(self) -> tuple[LedgerId, ...]:
-        """The ids of all the topic's ledgers, of every kind. These ledgers are deleted with the
-        topic.
+        """The ids of all the topic's ledgers on bookies, of every kind. These ledgers are deleted
+        with the topic.
         """
-        named = (info.ledger_id for info in self.ledgers)
+        named = (info.ledger_id for info in self.ledgers if info.on_bookies)
         runs = (*(run.ledger_id for run in self.schedule_runs), *self.compaction.ledgers)
         runs += self.retained.ledgers
         return (*named, *self.state_ledgers, *self.schedule_ledgers, *runs, *self.doomed_ledgers)
@@ -183,11 +199,16 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["gaps"] = encode_gaps(record.gaps)
     if record.retained != NO_RETAINED:
         fields["retained"] = encode_retained(record.retained)
+    if record.offload_below:
+        fields["offload_below"] = record.offload_below
     fields |= _encode_schedule(record)
-    if not record.pages:
-        return encode_record(fields, record.unknown_fields)
-    fields["pages"] = [[page.name, page.first_ledger] for page in record.pages]
-    return encode_record(fields, record.unknown_fields, TOPIC_FORMAT_VERSION)
+    version = FORMAT_VERSION
+    if record.pages:
+        fields["pages"] = [[page.name, page.first_ledger] for page in record.pages]
+        version = TOPIC_FORMAT_VERSION
+    if any(info.offload for info in record.ledgers):
+        version = OFFLOAD_FORMAT_VERSION
+    return encode_record(fields, record.unknown_fields, version)
 
 
 def _encode_schedule(record: TopicRecord) -> dict[str, Json]:
@@ -214,7 +235,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     Raises InvalidFrame if it is malformed, NotSupported if its format is newer, and InvalidArgument
     if the topic is partitioned.
     """
-    reader = RecordReader("topic", value, TOPIC_FORMAT_VERSION)
+    reader = RecordReader("topic", value, OFFLOAD_FORMAT_VERSION)
     if reader.take("partitions") is not None:
         name = reader.text("name")
         raise InvalidArgument(
@@ -225,6 +246,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     compaction = decode_compaction(reader.take("compaction"))
     gaps, keeps_limits = decode_gaps(reader.take("gaps")), reader.flag("keeps_limits")
     retained = decode_retained(reader.take("retained"))
+    offload_below = reader.number("offload_below", 0)
     return TopicRecord(
         reader.text("name"),
         owner,
@@ -250,6 +272,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         gaps=gaps,
         keeps_limits=keeps_limits,
         retained=retained,
+        offload_below=offload_below,
     )
 
 
@@ -426,6 +449,30 @@ class TopicRepository:
         `MetadataStore.watch` describes `known`.
         """
         return self._store.watch(paths.topic(name), callback, known)
+
+
+async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
+    """Yield the record of every topic, including topics whose namespace record is missing."""
+    topics = TopicRepository(store)
+
+    async def read(name: str) -> TopicRecord | None:
+        try:
+            found = await topics.get(name)
+        except NotFound:
+            return None
+        except InvalidFrame:
+            raise
+        except InvalidArgument:  # partitioned: its partitions are listed too
+            return None
+        return found[0]
+
+    for tenant in await child_names(store, paths.TOPICS):
+        for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
+            names = await topics.list(*map(paths.decode_name, (tenant, namespace)))
+            for start in range(0, len(names), TOPICS_AT_ONCE):
+                records = await asyncio.gather(*map(read, names[start : start + TOPICS_AT_ONCE]))
+                for record in filter(None, records):
+                    yield record
 
 
 async def names_in_buckets(

@@ -309,6 +309,27 @@ class TopicPolicies:
         minimum=100,
         maximum=366 * 24 * 3_600_000,
     )
+    offload_threshold_bytes: int = _setting(
+        UNLIMITED,
+        "Size of the newest messages that stay only on the bookies; older closed ledgers are"
+        " offloaded to the object store. -1 means no such rule.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
+    )
+    offload_threshold_ms: int = _setting(
+        UNLIMITED,
+        "A closed ledger is offloaded to the object store when its newest message is this many"
+        " milliseconds old. -1 means no such rule.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
+    )
+    offload_deletion_lag_ms: int = _setting(
+        4 * 3_600_000,
+        "Milliseconds for which the bookies keep a ledger after it was offloaded; -1 means as long"
+        " as the topic keeps it.",
+        minimum=UNLIMITED,
+        maximum=INT64_MAX,
+    )
     compaction_threshold_bytes: int = _setting(
         0,
         "A topic is compacted when it has this many uncompacted bytes, which retention does not"
@@ -630,6 +651,11 @@ class TopicPolicies:
             return math.inf
         unlimited = self.retention_minutes == UNLIMITED
         return math.inf if unlimited else self.retention_minutes * MINUTE_MS
+
+    @property
+    def offloads(self) -> bool:
+        """Whether closed ledgers are offloaded without a request."""
+        return max(self.offload_threshold_bytes, self.offload_threshold_ms) > UNLIMITED
 
     @property
     def compacts(self) -> bool:

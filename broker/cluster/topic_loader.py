@@ -24,6 +24,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
+from ledger.offloaded_ledgers import Offloading
 from magnetar.errors import LedgerError, LedgerFenced, NotFound, NotOwner
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -42,6 +43,7 @@ class LogOpener:
     ownership: Ownership
     arrivals: Arrivals
     cache: TailCache
+    offloading: Offloading | None
     clock: Clock
 
     async def open(
@@ -76,6 +78,7 @@ class LogOpener:
                 on_fenced=on_fenced,
                 may_take=may_take,
                 warm=self.arrivals.take_warm_start(name),
+                offloading=self.offloading,
             )
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error

@@ -22,6 +22,7 @@ from ledger.driver import LedgerStore
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
+from magnetar.runtime.object_store import ObjectStore
 from metadata.brokers import BrokerRegistration
 from metadata.store import MetadataStore
 from tenants.resolver import PolicyResolver
@@ -67,5 +68,7 @@ class BrokerContext:
     open_link: OpenLink = _cannot_link
     dialer: Dialer = field(default_factory=NoDialer)
     """Opens replication links to other clusters."""
+    object_store: ObjectStore | None = None
+    """Where ledgers are offloaded to."""
     on_replaced: Callable[[MagnetarError], None] = lambda _error: None
     """Called when another broker has taken this broker's id. This broker then stops serving."""

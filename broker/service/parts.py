@@ -82,8 +82,12 @@ from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
+from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
 from broker.topic.topic import Topic
+from ledger.offload.cleaner import ObjectCleaner
+from ledger.offload.store import OffloadStore
+from ledger.offloaded_ledgers import Offloading
 from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
@@ -105,6 +109,7 @@ class BrokerParts:
 
     def __init__(self, context: BrokerContext) -> None:
         self._context = context
+        self.offloading = _offloading(context)
         self._build_metadata_views(context)
         self._build_topic_factory(context)
         self._build_ownership(context)
@@ -189,6 +194,7 @@ class BrokerParts:
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
             compaction=CompactionContext(limits, clock, self._common_level),
+            offload=OffloadContext(self.offloading, clock, self._common_level),
             features=self.features,
             site=self.site,
             tenant_quotas=self._tenant_quotas,
@@ -230,7 +236,7 @@ class BrokerParts:
             self._factory.create,
             self.spill_store,
         )
-        self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me)
+        self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me, self.offloading)
         self._arrivals = Arrivals(
             context.settings.broker_id,
             self.topic_records,
@@ -279,6 +285,7 @@ class BrokerParts:
             context.clock,
             settings.limits,
             self.claims,
+            can_offload=self.offloading is not None,
         )
         self.replication_scanner = ReplicationScanner(
             store,
@@ -337,6 +344,7 @@ class BrokerParts:
                 ownership=self.ownership,
                 arrivals=self._arrivals,
                 cache=self.cache,
+                offloading=self.offloading,
                 clock=context.clock,
             ),
             factory=self._factory,
@@ -505,6 +513,15 @@ class BrokerParts:
             and self.registry.get(name) is None
             and (is_mine or name in self.claims.names)
         )
+
+
+def _offloading(context: BrokerContext) -> Offloading | None:
+    if context.object_store is None:
+        return None
+    store = OffloadStore(
+        context.object_store, context.store, context.clock, context.random, context.settings.offload
+    )
+    return Offloading(store, ObjectCleaner(store, context.store, context.clock))
 
 
 async def _permit_dead_letters(access: AccessControl, roles: tuple[str, ...], target: str) -> None:

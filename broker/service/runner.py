@@ -63,6 +63,9 @@ class BrokerRunner:
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
         self.spawn(parts.spill_store.run(), "spilled ledgers")
         self.spawn(parts.offset_mirror.run(), "offset mirror")
+        if parts.offloading is not None:
+            self.spawn(parts.offloading.cleaner.run(), "object cleaner")
+            self.spawn(parts.offloading.cleaner.run_sweeps(self._has_lowest_id), "object sweep")
         if sharing is not None:
             self.spawn(sharing.run(self._has_lowest_id), "sharing")
         if context.access.on:
@@ -145,6 +148,8 @@ class BrokerRunner:
         self._parts.leaders.stop()
         self._parts.share_requests.stop()
         self._parts.router.close()
+        if self._parts.offloading is not None:
+            self._parts.offloading.store.cache.close()
         for link in [*self._parts.mqtt_requests.links.values()]:
             link.close()
 

@@ -13,6 +13,7 @@ from broker.topic.forwarding.forward_queue import ForwardContext
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
+from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
 from magnetar.runtime.clock import Clock
 
@@ -38,6 +39,7 @@ class TopicContext:
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext
+    offload: OffloadContext
     features: FeatureTable
     site: Site
     tenant_quotas: TenantQuotas

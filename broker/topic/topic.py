@@ -52,6 +52,7 @@ from broker.topic.retention.backlog_summary import BacklogSummary
 from broker.topic.retention.expiry_timer import ExpiryTimer
 from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, Holds
 from broker.topic.retention.memory_keeper import MemoryKeeper
+from broker.topic.retention.offloader import Offloader
 from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.retention.retention import Retention
 from broker.topic.retention.truncation import close_ledgers, truncate
@@ -139,6 +140,7 @@ class Topic:
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
         self.owed = OwedKeeper(self, context.compaction)
+        self.offloader = Offloader(self, context.offload)
         self.holds = Holds(self)
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
@@ -206,6 +208,8 @@ class Topic:
         self.schedule.start()
         self.quota.loaded()
         self.compactor.resume()
+        if self.log.managed.record.offload_below:
+            self.offloader.maintain()
         self._expiry_timer.check_soon()
         self._is_loaded = True
         if self._has_new_tenant_limits:
@@ -229,6 +233,7 @@ class Topic:
             or self.schedule.count
             or self.compactor.is_running
             or self.owed.is_running
+            or self.offloader.is_running
             or self.is_forwarding
             or (self.fetcher is not None and self.fetcher.waiting)
             or self.log.transactions.open
@@ -801,6 +806,7 @@ class Topic:
         await self.quota.maintain()
         await self.compactor.maintain()
         await self.retention.apply()
+        self.offloader.maintain()
         await self.layout.maintain()
         await self.schedule.maintain()
         if self.state.compaction_is_due:
@@ -913,6 +919,7 @@ class Topic:
         self.replication.close()
         self.compactor.close()
         self.owed.close()
+        self.offloader.close()
         self.schedule.stop()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
@@ -948,6 +955,7 @@ class Topic:
         self.pulls.close()
         self.compactor.close()
         self.owed.close()
+        self.offloader.close()
         if self._held_back_end is not None:
             self._held_back_end.cancel()
         self.schedule.stop()

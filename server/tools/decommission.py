@@ -28,7 +28,8 @@ from magnetar.topic import TopicName
 from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.levels import REPAIR
 from metadata.restorations import Restorations
-from server.tools.fsck import Report, all_topics, count_copies
+from metadata.topics import all_topics
+from server.tools.fsck import Report, count_copies
 
 SHOWN_TOPICS: Final = 5
 

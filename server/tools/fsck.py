@@ -6,8 +6,7 @@ confirms it.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -24,10 +23,9 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import LedgerId
-from metadata import paths
 from metadata.spilled_ledgers import SpilledLedgers
-from metadata.store import MetadataStore, child_names
-from metadata.topics import TopicRecord, TopicRepository
+from metadata.store import MetadataStore
+from metadata.topics import TopicRecord, TopicRepository, all_topics
 from server.tools.orphans import Orphans
 
 _READ_AT_ONCE: Final = 64
@@ -150,17 +148,6 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
         with suppress(LedgerError):
             await parts.copier.fill(ledger.metadata, copies_of(ledger.metadata, ledger.last_entry))
         await parts.repairer.repair(ledger_id)
-
-
-async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
-    """Yield the record of every topic, including topics whose namespace record is missing."""
-    for tenant in await child_names(store, paths.TOPICS):
-        for namespace in await child_names(store, f"{paths.TOPICS}/{tenant}"):
-            names = await TopicRepository(store).list(*map(paths.decode_name, (tenant, namespace)))
-            for start in range(0, len(names), _READ_AT_ONCE):
-                reads = (_topic(store, name) for name in names[start : start + _READ_AT_ONCE])
-                for record in filter(None, await asyncio.gather(*reads)):
-                    yield record
 
 
 async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:

@@ -12,7 +12,8 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import EntryUnknown, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 from metadata.ledgers import Fragment, LedgerState
-from server.tools.fsck import Report, all_topics, count_copies
+from metadata.topics import all_topics
+from server.tools.fsck import Report, count_copies
 
 _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 4 << 20

@@ -36,6 +36,7 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from magnetar.runtime.object_store import ObjectStore
 from magnetar.topic import TopicName
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import initialize_cluster
@@ -124,6 +125,8 @@ class World:
     def __init__(self, ground: Cluster) -> None:
         self.ground = ground
         self.nodes: list[Node] = []
+        self.object_store: ObjectStore | None = None
+        """The store of the brokers that are started from now on."""
         self.replaced: list[MagnetarError] = []
         self.forwarder = MemoryForwarder(
             lambda: [node.broker for node in self.nodes if node.broker.serving]
@@ -163,6 +166,7 @@ class World:
             forwarder=self.forwarder,
             connect=connect,
             send_step=self._send_step,
+            object_store=self.object_store,
             on_replaced=self.replaced.append,
         )
         broker = Broker(context)

@@ -3,7 +3,7 @@
 1. Set `deleting` in the topic's record. The topic now counts as deleted, even if a later step
    fails.
 2. Fence the topic's ledgers, so that a former owner can confirm no more writes.
-3. Delete every ledger that the record names.
+3. Delete every ledger that the record names. Offloaded ones are deleted in the background.
 4. Delete the topic's policies, grants and schemas. A partition has none of its own. The deletion
    of a queue keeps the grants and the protected policies.
 5. Delete the record. A later topic of the same name is a new topic.
@@ -23,6 +23,7 @@ from dataclasses import replace
 from broker.access.rules import PROTECTED_POLICIES
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from ledger.driver import LedgerStore
+from ledger.offloaded_ledgers import Offloading
 from magnetar.concurrency.shielded import shielded
 from magnetar.errors import (
     BadVersion,
@@ -60,7 +61,9 @@ class TopicDeletion:
         catalog: TopicCatalog,
         ledgers: LedgerStore,
         me: Callable[[], BrokerRegistration],
+        offloading: Offloading | None = None,
     ) -> None:
+        self._offloading = offloading
         self._topics = TopicRepository(store)
         self._store = store
         self._marks = DeletionMarks(store)
@@ -161,6 +164,8 @@ class TopicDeletion:
                 ) from error
 
     async def _delete(self, record: TopicRecord, version: TopicVersion) -> None:
+        if self._offloading is not None:
+            self._offloading.cleaner.removed(one.ledger_id for one in record.ledgers if one.offload)
         ledgers = record.every_ledger
         for start in range(0, len(ledgers), DELETED_AT_ONCE):
             some = ledgers[start : start + DELETED_AT_ONCE]

@@ -19,10 +19,12 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
 from broker.topic.compaction.ages import expiry_ms
 from broker.topic.compaction.compactor import dirty_bytes, threshold_bytes
+from broker.topic.retention.offloader import to_free, to_upload
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
+from metadata.levels import OFFLOAD
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, TenantRepository
@@ -59,7 +61,10 @@ class TopicScanner:
         clock: Clock,
         limits: BrokerLimits,
         claims: Claims,
+        *,
+        can_offload: bool = False,
     ) -> None:
+        self._can_offload = can_offload
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
         self._topics = TopicRepository(store)
@@ -163,7 +168,7 @@ class TopicScanner:
         owner = record.owner
         if owner is not None and owner.incarnation == RELEASED:
             owner = None
-        has_ledgers = record.pages or record.every_ledger
+        has_ledgers = record.pages or record.ledgers or record.every_ledger
         alive = None if owner is None else await self._ownership.owner_alive(owner)
         if alive is not None and alive.broker_id == self._broker_id:
             # The topic failed here or could not be released, so other brokers skip it.
@@ -185,6 +190,10 @@ class TopicScanner:
         if record.pages:
             record, _ = await self._topics.get(name.full)
         policies, now_ms = await self._resolver.resolve(name), self._clock.wall_ms()
+        if (self._can_offload and self._resolver.format_level() >= OFFLOAD) and (
+            to_upload(record, policies, now_ms) or to_free(record, policies, now_ms)
+        ):
+            return True
         dues_ms = [*dues_ms_of(record, policies), *_compaction_dues_ms(record, policies, now_ms)]
         oldest, visited_ms = self._visited.get(name.full, (NO_LEDGER_ID, 0))
         if oldest != record.oldest_ledger or now_ms - visited_ms >= REVISIT_MS:

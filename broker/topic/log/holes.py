@@ -70,6 +70,8 @@ async def _first_readable(
         entry_ids = range(start, min(start + count, end))
         reads = (_entry(log, info, entry_id) for entry_id in entry_ids)
         for found in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(found, LedgerNotFound):
+                return None
             if isinstance(found, BaseException):
                 raise found
             if found is not None:
@@ -82,7 +84,7 @@ async def _entry(log: AnyLog, info: LedgerInfo, entry_id: int) -> StoredEntry | 
     position = Position(info.ledger_id, EntryId(entry_id))
     try:
         found = await log.read(position, 1, 1)
-    except LOST:
+    except (EntryDamaged, EntryNotFound):
         return None
     if not found or found[0].position != position:
         return None

@@ -17,6 +17,7 @@ from magnetar.entry.prefix import batch_version
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 from magnetar.receiving.picked_view import PickedView
+from metadata.offloads import EntrySummary
 
 
 class StoredEntry:
@@ -135,6 +136,17 @@ class ErasedEntry(StoredEntry):
             entry.body,
         )
         self.removed = removed
+
+
+def summary_of(body: bytes) -> EntrySummary:
+    """Return what a search needs to know about an entry. Raises InvalidFrame."""
+    prefix, batch = parse_prefix(body)
+    return EntrySummary(prefix.first_ordinal, parse_header(batch).count, prefix.append_time_ms)
+
+
+def without_body(ledger_id: int, entry_id: int, summary: EntrySummary) -> StoredEntry:
+    """Return an entry that is only good for a search."""
+    return StoredEntry(ledger_id, entry_id, *summary, b"")
 
 
 def parse_stored(position: Position, body: bytes) -> StoredEntry:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
@@ -13,7 +14,13 @@ from broker.topic.log.compacted_blocks import CompactedBlocks
 from broker.topic.log.holes import LOST, Hole, hole_at
 from broker.topic.log.log_index import LogIndex
 from broker.topic.log.memory_log import AnyLog
-from broker.topic.log.stored_entry import AbortedEntry, ErasedEntry, StoredEntry, parse_stored
+from broker.topic.log.stored_entry import (
+    AbortedEntry,
+    ErasedEntry,
+    StoredEntry,
+    parse_stored,
+    without_body,
+)
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
@@ -36,6 +43,7 @@ from magnetar.entry.layout import VERSION_AT
 from magnetar.entry.prefix import encode_plain_prefix
 from magnetar.errors import (
     EntryNotFound,
+    EntryUnknown,
     InvalidArgument,
     LedgerError,
     LedgerNotFound,
@@ -369,7 +377,7 @@ class TopicLog:
         return await self.entry_at(last.ledger_id, last.entry_id)
 
     def has_ledger(self, ledger_id: int) -> bool:
-        return any(info.ledger_id == ledger_id for info in self.managed.record.ledgers)
+        return self.managed.record.ledger(ledger_id) is not None
 
     def was_trimmed(self, ledger_id: int) -> bool:
         """Return whether the ledger is older than the topic's oldest remaining ledger.
@@ -457,7 +465,7 @@ class TopicLog:
         """
         known = self.index.first_ordinal_of(ledger_id)
         if known is None:
-            entry = await self._entry(ledger_id, 0)
+            entry = await self._first_entry(ledger_id)
             if entry is None:
                 return None
             known = entry.first_ordinal
@@ -504,7 +512,7 @@ class TopicLog:
             trimmed = self.managed.record.trimmed_ledgers
             try:
                 return await self._bisect(earlier)
-            except (LedgerNotFound, EntryNotFound):
+            except (LedgerNotFound, EntryNotFound, EntryUnknown):
                 if self.managed.record.trimmed_ledgers == trimmed:
                     raise
 
@@ -517,7 +525,7 @@ class TopicLog:
         low, high = 0, len(sizes)
         while low < high:
             middle = (low + high) // 2
-            first = await self._entry(sizes[middle][0], 0)
+            first = await self._first_entry(sizes[middle][0])
             if first is not None and earlier(first):
                 low = middle + 1
             else:
@@ -525,8 +533,8 @@ class TopicLog:
         if low == 0:
             return BEFORE_FIRST
         ledger_id, size = sizes[low - 1]
-        middle = max(size - NEAR_END_ENTRIES, 1)
-        low, high = 1, size
+        low, high = await self._narrow(ledger_id, size, earlier)
+        middle = max(high - NEAR_END_ENTRIES, low)
         while low < high:
             entry = await self._entry(ledger_id, middle)
             if entry is not None and earlier(entry):
@@ -535,6 +543,25 @@ class TopicLog:
                 high = middle
             middle = (low + high) // 2
         return Position(LedgerId(ledger_id), EntryId(low - 1))
+
+    async def _narrow(
+        self, ledger_id: LedgerId, size: int, earlier: Callable[[StoredEntry], bool]
+    ) -> tuple[int, int]:
+        """Return the entry ids to search between. An object's index leaves only one block."""
+        info = self.managed.record.ledger(ledger_id)
+        if info is not None and not info.on_bookies and isinstance(self.managed, ManagedLog):
+            with suppress(LedgerNotFound):  # the search passes lost entries
+                return await self.managed.offloaded_reader(info).narrow(
+                    lambda entry_id, summary: earlier(without_body(ledger_id, entry_id, summary))
+                )
+        return 1, size
+
+    async def _first_entry(self, ledger_id: int) -> StoredEntry | None:
+        """Like `_entry`, but the entry of an offloaded ledger is not read, and has no body."""
+        info = self.managed.record.ledger(ledger_id)
+        if info is not None and info.offload is not None:
+            return without_body(ledger_id, 0, info.offload.first)
+        return await self._entry(ledger_id, 0)
 
     def _entries_of(self, ledger_id: int, closed_entries: int) -> int:
         last = self.managed.last_confirmed

@@ -7,7 +7,8 @@ the deduplication state and the message numbering. Ledgers are first removed fro
 by compare-and-set, and then deleted.
 
 Only closed ledgers can be deleted. To free space, the open ledger is closed early in two cases: it
-is idle and fully consumed, or much of it is consumed.
+is idle and fully consumed, or much of it is consumed. An idle ledger that is to be offloaded is
+closed at its maximum age.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.retention.future_timestamps import FutureTimestamps
 from broker.topic.retention.holds import Holds
+from broker.topic.retention.offloader import Offloader
 from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
@@ -45,6 +47,7 @@ class RetentionHost(Protocol):
     policies: TopicPolicies
     compactor: Compactor
     holds: Holds
+    offloader: Offloader
     owed: OwedKeeper
     tenant_quota: TenantQuota
 
@@ -143,6 +146,8 @@ class Retention:
         if info is None:
             return False
         policies, now_ms = self._host.policies, self._clock.wall_ms()
+        if self._host.offloader.follows_policy and self._is_old(info, now_ms):
+            return True
         consumed_bytes = self._log.index.bytes_consumed(info, consumed)
         if consumed >= self._log.end_ordinal:
             if self._is_old(info, now_ms):

@@ -13,6 +13,8 @@ simulator can pass deterministic ones.
 - `disk`: the `Disk` interface.
 - `allocator`: keeps freed memory for the next large frames.
 - `file_disk`: a `Disk` backed by a real folder.
+- `object_store`: the `ObjectStore` interface.
+- `folder_store`: an `ObjectStore` backed by a real folder.
 - `file_sync`: makes files and folders durable.
 - `small_files`: reads the files that hold settings, keys and credentials.
 - `openid`: HTTP requests to an identity provider.

@@ -6,7 +6,7 @@ from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.state.records import Retained
 from metadata.ledgers import LedgerRepository
-from server.tools.fsck import all_topics
+from metadata.topics import all_topics
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.test_failures import offline

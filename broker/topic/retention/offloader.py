@@ -1,0 +1,247 @@
+"""Offloads one topic's closed ledgers, by its policies or on request, in the background."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Protocol
+
+from broker.topic.log.holes import LOST
+from broker.topic.log.stored_entry import summary_of
+from broker.topic.log.topic_log import TopicLog
+from ledger.managed_log import ManagedLog
+from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
+from ledger.position import Position
+from magnetar.errors import LedgerFenced, MagnetarError, NotSupported
+from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import Clock
+from metadata.levels import OFFLOAD
+from metadata.topics import LedgerInfo, TopicRecord
+from tenants.policies import UNLIMITED, TopicPolicies
+
+RETRY_MIN_S: Final = 1.0
+NO_STORE: Final = "this broker has no object store; start all brokers with --object-store"
+
+_log = logging.getLogger(__name__)
+
+
+def to_upload(
+    record: TopicRecord,
+    policies: TopicPolicies,
+    now_ms: int,
+    bytes_of: Callable[[LedgerInfo], int] = lambda info: info.size_bytes,
+) -> list[LedgerInfo]:
+    """Return the closed ledgers that are due and have no object, oldest first.
+
+    As in Pulsar, a ledger is due if it and the later ones together exceed the size threshold.
+    """
+    if not (policies.offloads or record.offload_below):
+        return []
+    found, size_bytes = [], 0
+    for info in reversed(record.ledgers):
+        size_bytes += bytes_of(info)
+        age_ms = now_ms - (info.last_append_ms or info.closed_ms)
+        is_due = (
+            info.ledger_id < record.offload_below
+            or UNLIMITED < policies.offload_threshold_bytes < max(size_bytes, 1)
+            or UNLIMITED < policies.offload_threshold_ms <= max(age_ms, 0)
+        )
+        if is_due and info.entries > 0 and info.offload is None:
+            found.append(info)
+    return found[::-1]
+
+
+def to_free(record: TopicRecord, policies: TopicPolicies, now_ms: int) -> list[LedgerInfo]:
+    """Return the offloaded ledgers whose copies on the bookies are due for deletion."""
+    return [info for info in record.ledgers if _is_to_be_freed(info, policies, now_ms)]
+
+
+def _is_to_be_freed(info: LedgerInfo, policies: TopicPolicies, now_ms: int) -> bool:
+    if info.offload is None or not info.on_bookies:
+        return False
+    return (
+        UNLIMITED < policies.offload_deletion_lag_ms <= max(now_ms - info.offload.offloaded_ms, 0)
+    )
+
+
+class Checkpointed(Protocol):
+    """The member of `TopicState` that `Offloader` uses."""
+
+    checkpoint_position: Position
+
+
+class OffloaderHost(Protocol):
+    """The members of `Topic` that `Offloader` uses."""
+
+    policies: TopicPolicies
+    log: TopicLog
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def state(self) -> Checkpointed: ...
+
+    def refuse_if_closing(self) -> None: ...
+
+    async def write_checkpoint(self) -> None:
+        """Write a checkpoint, and wait until it is durable."""
+
+
+@dataclass(frozen=True, slots=True)
+class OffloadContext:
+    """What the offloaders of one broker share."""
+
+    offloading: Offloading | None
+    clock: Clock
+    level: Callable[[], int]
+
+
+class Offloader:
+    """The offloading of one loaded topic. The topic's record holds all of its durable state."""
+
+    __slots__ = ("_context", "_host", "_is_stopped", "_task", "last_error")
+
+    def __init__(self, host: OffloaderHost, context: OffloadContext) -> None:
+        self._host = host
+        self._context = context
+        self._task: asyncio.Task[None] | None = None
+        self._is_stopped = False
+        self.last_error = ""
+        """Why the last attempt failed, or "". The broker retries while work is due."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether work is in progress, or waits for a retry."""
+        return self._task is not None
+
+    @property
+    def unavailable(self) -> str:
+        """Why this topic cannot be offloaded, or ""."""
+        if not self._host.log.managed.persistent:
+            return "it is not persistent"
+        if self._context.offloading is None:
+            return NO_STORE
+        if self._context.level() < OFFLOAD:
+            return (
+                "an upgrade is in progress; try again ten minutes after all brokers were upgraded"
+            )
+        return ""
+
+    @property
+    def follows_policy(self) -> bool:
+        """Whether closed ledgers are offloaded without a request."""
+        return self._host.policies.offloads and not self.unavailable
+
+    async def request(self, below: LedgerId | None = None) -> None:
+        """Durably note that the ledgers with lower ids are to be offloaded, and start the work.
+
+        Without an id, this closes the open ledger and applies to all messages so far. Raises
+        NotSupported, NotOwner or LedgerFenced.
+        """
+        host = self._host
+        host.refuse_if_closing()
+        if reason := self.unavailable:
+            raise NotSupported(f"cannot offload {host.name}: {reason}")
+        log = self._managed
+        if below is None:
+            await log.roll()
+        closed = [info.ledger_id for info in log.record.ledgers if info.entries > 0]
+        end = max((one + 1 for one in closed if below is None or one < below), default=0)
+        await log.update_record(lambda now: replace(now, offload_below=max(now.offload_below, end)))
+        self.maintain()
+
+    def maintain(self) -> None:
+        """Start the work that is due, unless it is running."""
+        if self._task is not None or self._is_stopped or self.unavailable:
+            return
+        if self._due() or self._managed.record.offload_below:
+            self._task = asyncio.get_running_loop().create_task(self._run(), name="offload")
+
+    def close(self) -> None:
+        """Stop permanently. The next owner continues."""
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()
+
+    @property
+    def _managed(self) -> ManagedLog:
+        assert isinstance(self._host.log.managed, ManagedLog)
+        return self._host.log.managed
+
+    def _due(self) -> Sequence[LedgerInfo]:
+        log, policies = self._managed, self._host.policies
+        now_ms = self._context.clock.wall_ms()
+        return [
+            *to_free(log.record, policies, now_ms),
+            *to_upload(log.record, policies, now_ms, log.bytes_of),
+        ]
+
+    async def _run(self) -> None:
+        offloading = self._context.offloading
+        assert offloading is not None
+        delay_s = RETRY_MIN_S
+        try:
+            while True:
+                try:
+                    await self._offload_due(offloading)
+                    self.last_error = ""
+                    return
+                except LedgerFenced:
+                    return
+                except MagnetarError as error:
+                    offloading.store.counters.upload_errors += 1
+                    if str(error) != self.last_error:
+                        _log.warning("%s: offloading was postponed: %s", self._host.name, error)
+                    self.last_error = str(error)
+                await self._context.clock.sleep(min(delay_s, offloading.store.limits.retry_max_s))
+                delay_s = min(delay_s * 2, offloading.store.limits.retry_max_s)
+        finally:
+            self._task = None
+
+    async def _offload_due(self, offloading: Offloading) -> None:
+        """Handle each ledger that is due. A ledger with lost entries does not block the others."""
+        log, lost = self._managed, None
+        steps = log.offloaded_ledgers(offloading)
+        while due := self._due():
+            policies = self._host.policies
+            for info in due:
+                try:
+                    async with offloading.store.uploads:
+                        if self._host.policies is not policies:
+                            break
+                        await self._offload(steps, info.ledger_id)
+                except MagnetarError as error:
+                    if log.record.ledger(info.ledger_id) is None:
+                        continue  # trimmed meanwhile
+                    if not isinstance(error, LOST):
+                        raise
+                    lost = error
+                self.last_error = "" if lost is None else str(lost)
+            if lost is not None:
+                raise lost
+        await log.update_record(_without_finished_request)
+
+    async def _offload(self, steps: OffloadedLedgers, ledger_id: LedgerId) -> None:
+        host, log = self._host, self._managed
+        if (info := log.record.ledger(ledger_id)) is None:
+            return
+        if info.offload is not None:
+            await steps.verify(info)
+        else:
+            # Loading a topic replays what follows the checkpoint, and must not need the store.
+            if Position(ledger_id, EntryId(info.entries - 1)) > host.state.checkpoint_position:
+                await host.write_checkpoint()
+            await steps.upload(info, summary_of)
+        info = log.record.ledger(ledger_id)
+        if info and _is_to_be_freed(info, host.policies, self._context.clock.wall_ms()):
+            await steps.free_bookies(info)
+
+
+def _without_finished_request(record: TopicRecord) -> TopicRecord:
+    requested = (info for info in record.ledgers if info.ledger_id < record.offload_below)
+    if any(info.offload is None and info.entries > 0 for info in requested):
+        return record
+    return replace(record, offload_below=0)

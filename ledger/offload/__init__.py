@@ -1,0 +1,10 @@
+"""Ledgers as objects in an object store. The rules (O1 and so on) are in docs/protocol.md.
+
+- ``layout``: the format of an object, without I/O
+- ``transfer``: uploads, reads and verifies one object
+- ``cache``: the blocks that readers share, within one memory budget
+- ``reader``: reads the entries of an offloaded ledger
+- ``store``: the cluster's objects, their keys, and the marker that identifies the store
+- ``cleaner``: deletes the objects that no topic needs
+- ``limits``: settings
+"""

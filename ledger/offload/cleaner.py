@@ -1,0 +1,154 @@
+"""Deletes the objects that no topic needs (O3).
+
+A broker deletes a ledger's objects soon after it has removed the ledger from its topic. It keeps
+that list only in memory, so a store that is down blocks neither retention nor a topic's deletion.
+A periodic sweep finds what a crash, a failed upload or a former owner has left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from ledger.offload.store import OffloadStore, Upload
+from ledger.offload.transfer import within
+from magnetar.concurrency.together import all_done
+from magnetar.errors import MagnetarError
+from magnetar.ids import LedgerId
+from magnetar.runtime.clock import Clock
+from metadata.backups import is_backup_running
+from metadata.offloads import ObjectStoreRepository
+from metadata.store import MetadataStore
+from metadata.topics import all_topics
+
+MAX_PENDING: Final = 100_000
+"""The number of deletions that a broker remembers. The sweep finds the objects of others."""
+AT_ONCE: Final = 16
+RETRY_MIN_S: Final = 0.5
+FIRST_SWEEP_SHARE: Final = 0.1
+"""The first sweep comes early, or brokers that restart often would not sweep at all."""
+
+_log = logging.getLogger(__name__)
+
+
+class ObjectCleaner:
+    """Deletes objects in the background."""
+
+    def __init__(self, store: OffloadStore, metadata: MetadataStore, clock: Clock) -> None:
+        self._store = store
+        self._metadata = metadata
+        self._clock = clock
+        self._pending: dict[tuple[LedgerId, str], None] = {}
+        """Each item is a ledger, and how the names of its unneeded objects begin."""
+        self._has_work = asyncio.Event()
+
+    @property
+    def pending(self) -> int:
+        """The number of removed ledgers and failed uploads whose objects may still exist."""
+        return len(self._pending)
+
+    def removed(self, ledger_ids: Iterable[LedgerId]) -> None:
+        """Have these ledgers' objects deleted. Their removal from the topic must be confirmed."""
+        self._add((one, "") for one in ledger_ids)
+
+    def failed(self, ledger_id: LedgerId, name: str) -> None:
+        """Have an upload deleted that no topic's record names, or can name later."""
+        self._add([(ledger_id, name)])
+
+    def _add(self, items: Iterable[tuple[LedgerId, str]]) -> None:
+        self._pending.update(dict.fromkeys(islice(items, MAX_PENDING - len(self._pending))))
+        if self._pending:
+            self._has_work.set()
+
+    async def run(self) -> None:
+        """Delete the objects of removed ledgers, until cancelled."""
+        delay_s = RETRY_MIN_S
+        while True:
+            await self._has_work.wait()
+            try:
+                is_done = await self.delete_pending()
+            except MagnetarError as error:
+                self._store.counters.delete_errors += 1
+                _log.warning("deleting offloaded ledgers was postponed: %s", error)
+                is_done = False
+            if is_done:
+                self._has_work.clear()
+                delay_s = RETRY_MIN_S
+            else:
+                await self._clock.sleep(delay_s)
+                delay_s = min(delay_s * 2, self._store.limits.retry_max_s)
+
+    async def delete_pending(self) -> bool:
+        """Delete the objects of removed ledgers now. Return False if a backup prevents it."""
+        while some := [*islice(self._pending, AT_ONCE)]:
+            await self._store.check_marker()
+            uploads = [
+                upload
+                for ledger_id, start in some
+                async for upload in self._store.list(ledger_id)
+                if upload.name.startswith(start)
+            ]
+            if not await self._delete(uploads):
+                return False
+            for item in some:
+                self._pending.pop(item, None)
+        return True
+
+    async def run_sweeps(self, is_chosen: Callable[[], bool]) -> None:
+        """Sweep periodically while this broker is the one that does it, until cancelled."""
+        interval_s = self._store.limits.sweep_interval_s
+        await self._clock.sleep(interval_s * FIRST_SWEEP_SHARE)
+        while True:
+            is_done = True
+            try:
+                is_done = not is_chosen() or await self.sweep()
+            except MagnetarError as error:
+                self._store.counters.delete_errors += 1
+                _log.warning("the search for unneeded objects was postponed: %s", error)
+            await self._clock.sleep(interval_s if is_done else interval_s * FIRST_SWEEP_SHARE)
+
+    async def sweep(self) -> bool:
+        """Delete every object that no topic needs. Return False if a backup prevents it."""
+        return await self._delete(await self.unneeded())
+
+    async def unneeded(self) -> list[Upload]:
+        """Return the objects that no topic names, or can name later.
+
+        The objects are listed before the topics are read. All uploads of a ledger that has no
+        verified object yet are left out, because one of them may be about to be recorded.
+        """
+        if not await self._store.check_marker():
+            return []
+        uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
+        async for upload in self._store.list():
+            uploads[upload.ledger_id].append(upload)
+        if not uploads:
+            return []
+        await ObjectStoreRepository(self._metadata).sync()
+        found: list[Upload] = []
+        async for topic in all_topics(self._metadata):
+            for info in () if topic.deleting else topic.ledgers:
+                of_ledger = uploads.pop(info.ledger_id, [])
+                if info.offload is not None:
+                    found += [one for one in of_ledger if one.name != info.offload.name]
+        return found + [one for of_ledger in uploads.values() for one in of_ledger]
+
+    async def _delete(self, uploads: Sequence[Upload]) -> bool:
+        if not uploads:
+            return True
+        if await is_backup_running(self._metadata):
+            return False
+        generation = await self._store.generation()
+        own = [one for one in uploads if one.generation == generation]
+        for start in range(0, len(own), AT_ONCE):
+            await all_done(map(self._delete_one, own[start : start + AT_ONCE]))
+        return True
+
+    async def _delete_one(self, upload: Upload) -> None:
+        async with within(self._store.limits.timeout_s, self._store.objects):
+            await self._store.objects.delete(upload.key)
+        self._store.counters.deleted_objects += 1

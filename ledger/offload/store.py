@@ -1,0 +1,172 @@
+"""The cluster's part of an object store.
+
+    CLUSTER_ID/marker-RANDOM                       identifies the store (O4)
+    CLUSTER_ID/ledgers/LEDGER/GENERATION-RANDOM    one upload of a ledger
+
+Each upload has a new key, so a late upload of a former owner replaces nothing. The generation
+changes when the metadata is restored, because the restored cluster may be a copy of one that still
+runs (O6).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from random import Random
+from typing import Final, NamedTuple
+
+from ledger.offload.cache import ReadCache
+from ledger.offload.limits import OffloadLimits
+from ledger.offload.transfer import LedgerObject, within
+from ledger.repair.throttle import Throttle
+from magnetar.errors import AlreadyExists
+from magnetar.ids import LedgerId
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, ObjectStoreError, put_bytes
+from metadata.cluster import read_cluster
+from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
+from metadata.restorations import Restorations
+from metadata.store import MetadataStore
+
+MAX_MISSING: Final = 10_000
+"""The number of missing objects that are remembered. Others are reported as unavailable."""
+_MARKER_CONTENT: Final = b"This object identifies the store of a Magnetar cluster. Keep it.\n"
+
+
+class Upload(NamedTuple):
+    """An object in the folder of a ledger. It may be unfinished."""
+
+    ledger_id: LedgerId
+    name: str
+    key: str
+    size_bytes: int
+
+    @property
+    def generation(self) -> str:
+        return self.name.partition("-")[0]
+
+
+@dataclass(slots=True)
+class OffloadCounters:
+    """What a broker has done with its object store since it started."""
+
+    uploaded_ledgers: int = 0
+    uploaded_bytes: int = 0
+    upload_errors: int = 0
+    read_bytes: int = 0
+    read_errors: int = 0
+    deleted_objects: int = 0
+    delete_errors: int = 0
+
+
+class OffloadStore:
+    """Names and finds the objects of ledgers. Methods raise ObjectStoreError or MetadataError."""
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        metadata: MetadataStore,
+        clock: Clock,
+        random: Random,
+        limits: OffloadLimits,
+    ) -> None:
+        self.objects = objects
+        self.limits = limits
+        self.cache = ReadCache(limits.cache_bytes)
+        self.counters = OffloadCounters()
+        self.throttle = Throttle(clock, limits.rate_bytes)
+        self.uploads = asyncio.Semaphore(limits.uploads)
+        """Held while a ledger is uploaded or verified."""
+        self._metadata = metadata
+        self._clock = clock
+        self._random = random
+        self._repository = ObjectStoreRepository(metadata)
+        self._folder = ""
+        self._missing_since_s: OrderedDict[str, float] = OrderedDict()
+
+    async def object(self, ledger_id: LedgerId, name: str) -> LedgerObject:
+        """Return the object that a topic's record names."""
+        key = f"{await self._ledgers_folder()}/{ledger_id}/{name}"
+        return LedgerObject(self.objects, key, self.limits.timeout_s)
+
+    async def new_name(self) -> str:
+        """Return the name for a new upload. The cluster's first upload creates the marker."""
+        if await self._repository.read() is None:
+            await self._create_marker()
+        await self.check_marker()
+        return f"{await self.generation()}-{self._random.getrandbits(64):016x}"
+
+    async def generation(self) -> str:
+        """Return the generation of new objects."""
+        return f"{(await Restorations(self._metadata).read()).end:x}"
+
+    async def check_marker(self) -> bool:
+        """Return whether the cluster has a marker yet, and raise an error if the store lacks it."""
+        if (record := await self._repository.read()) is None:
+            return False
+        key = f"{record.folder}/{record.marker}"
+        try:
+            async with within(self.limits.timeout_s, self.objects):
+                await self.objects.get(key, 0, len(_MARKER_CONTENT))
+        except ObjectNotFound:
+            raise ObjectStoreError(
+                f"{self.objects.location} has no object {key}, so it is not the store that this"
+                " cluster offloads to; give all brokers the same bucket or shared folder. To change"
+                f" the store, copy {record.folder}/ to the new one"
+            ) from None
+        return True
+
+    async def list(self, ledger_id: LedgerId | None = None) -> AsyncIterator[Upload]:
+        """Yield the uploads of one ledger, or of all."""
+        folder = await self._ledgers_folder()
+        listing = self.objects.list(folder if ledger_id is None else f"{folder}/{ledger_id}")
+        while True:
+            async with within(self.limits.timeout_s, self.objects):
+                found = await anext(listing, None)
+            if found is None:
+                return
+            number, _, name = found.key.removeprefix(f"{folder}/").partition("/")
+            if number.isdecimal() and name:
+                yield Upload(LedgerId(int(number)), name, found.key, found.size_bytes)
+
+    async def is_lost(self, key: str) -> bool:
+        """Return whether an object that was just not found is certainly lost (O4).
+
+        A store that is starting can have the marker before its other objects.
+        """
+        if not await self.check_marker():
+            return False
+        now_s = self._clock.monotonic_s()
+        since_s = self._missing_since_s.setdefault(key, now_s)
+        if len(self._missing_since_s) > MAX_MISSING:
+            self._missing_since_s.popitem(last=False)
+        return now_s - since_s >= self.limits.missing_object_s
+
+    def found(self, key: str) -> None:
+        """Note that an object was read."""
+        self._missing_since_s.pop(key, None)
+
+    async def _ledgers_folder(self) -> str:
+        if not self._folder:
+            record = await self._repository.read()
+            self._folder = record.folder if record else (await self._new_record()).folder
+        return f"{self._folder}/ledgers"
+
+    async def _new_record(self) -> ObjectStoreRecord:
+        folder = (await read_cluster(self._metadata)).cluster_id
+        return ObjectStoreRecord(folder, f"marker-{self._random.getrandbits(64):016x}")
+
+    async def _create_marker(self) -> None:
+        """The name is random, so of two brokers with different stores only one has the marker."""
+        record = await self._new_record()
+        key = f"{record.folder}/{record.marker}"
+        async with within(self.limits.timeout_s, self.objects):
+            await put_bytes(self.objects, key, _MARKER_CONTENT)
+        try:
+            await self._repository.create(record)
+        except AlreadyExists:
+            if await self._repository.read() not in (None, record):
+                async with within(self.limits.timeout_s, self.objects):
+                    await self.objects.delete(key)

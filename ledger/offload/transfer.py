@@ -1,0 +1,137 @@
+"""Uploads, reads and verifies one object. Offloading, backups and `fsck` share this code."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from ledger.driver import ReadHandle
+from ledger.offload.layout import (
+    Block,
+    BlockInfo,
+    ObjectBuilder,
+    ObjectDamaged,
+    ObjectIndex,
+    decode_index,
+    tail_bytes,
+)
+from magnetar.ids import EntryId
+from magnetar.runtime.object_store import ObjectStore, ObjectStoreError
+
+TAIL_BYTES: Final = 16 << 10
+"""One request of this size gets the index of an object with 500 blocks."""
+READ_ENTRIES: Final = 4_096
+READ_BYTES: Final = 1 << 20
+
+Pace = Callable[[int], Awaitable[None]]
+"""Called with the size of each part of a transfer. It may wait, to limit the rate."""
+
+
+async def unpaced(_size_bytes: int) -> None:
+    """The `Pace` without a limit."""
+
+
+@asynccontextmanager
+async def within(timeout_s: float, store: ObjectStore) -> AsyncIterator[asyncio.Timeout]:
+    """Raise ObjectStoreError if the block takes longer."""
+    try:
+        async with asyncio.timeout(timeout_s) as timeout:
+            yield timeout
+    except TimeoutError:
+        raise ObjectStoreError(f"{store.location} did not respond in {timeout_s:g} s") from None
+
+
+async def entries_of(ledger: ReadHandle, first: EntryId, end: int) -> AsyncIterator[list[bytes]]:
+    """Yield the entries with ids in `range(first, end)` from the bookies."""
+    while first < end:
+        entries = await ledger.read(first, min(READ_ENTRIES, end - first), READ_BYTES)
+        yield [entry.body for entry in entries]
+        first = EntryId(first + len(entries))
+
+
+class LedgerObject:
+    """One object with entries of a ledger. Every method can raise ObjectStoreError."""
+
+    def __init__(self, store: ObjectStore, key: str, timeout_s: float) -> None:
+        self._store = store
+        self._timeout_s = timeout_s
+        self.key = key
+
+    async def upload(
+        self, builder: ObjectBuilder, entries: AsyncIterable[Sequence[bytes]], pace: Pace = unpaced
+    ) -> ObjectIndex:
+        """Store at least one entry, read the object back, and return its index if it is whole."""
+        loop = asyncio.get_running_loop()
+
+        async def parts(timeout: asyncio.Timeout) -> AsyncIterator[bytes]:
+            def store_works(works: bool) -> None:  # only the store's time counts
+                if not (timeout.expired() or ended):
+                    timeout.reschedule(loop.time() + self._timeout_s if works else None)
+
+            store_works(False)
+            async for bodies in entries:
+                for part in builder.add(bodies):
+                    await pace(len(part))
+                    store_works(True)
+                    yield part
+                    store_works(False)
+            last = builder.finish()
+            await pace(len(last))
+            store_works(True)
+            yield last
+
+        ended = False
+        try:
+            async with within(self._timeout_s, self._store) as timeout:
+                await self._store.put(self.key, parts(timeout))
+        finally:
+            ended = True
+        written = builder.index
+        if await self.verify(written.object_bytes, pace) != written:
+            raise self._damaged("its index differs from the one that was written")
+        return written
+
+    async def verify(self, size_bytes: int, pace: Pace = unpaced) -> ObjectIndex:
+        """Check every byte of the object, and return its index."""
+        index = await self.read_index(size_bytes)
+        for info in index.blocks:
+            await pace(info.size_bytes)
+            await self.read_block(info)
+        return index
+
+    async def read_index(self, size_bytes: int) -> ObjectIndex:
+        """Read the index of the object, which has this size."""
+        try:
+            tail = await self._read_tail(size_bytes, TAIL_BYTES)
+            if tail_bytes(tail) > len(tail):
+                # A damaged length must not make this read the whole object.
+                wanted = min(tail_bytes(tail), TAIL_BYTES + size_bytes // 100)
+                tail = await self._read_tail(size_bytes, wanted)
+            index = decode_index(tail)
+        except ObjectDamaged as error:
+            raise self._damaged(str(error)) from None
+        if index.object_bytes != size_bytes:
+            raise self._damaged(f"its index is that of an object of {index.object_bytes:,} bytes")
+        return index
+
+    async def read_block(self, info: BlockInfo) -> Block:
+        """Read and check one block."""
+        data = await self._get(info.offset, info.size_bytes)
+        try:
+            return Block(info, data)
+        except ObjectDamaged as error:
+            raise self._damaged(str(error)) from None
+
+    async def _read_tail(self, size_bytes: int, length: int) -> bytes:
+        return await self._get(max(size_bytes - length, 0), min(length, size_bytes))
+
+    async def _get(self, offset: int, length: int) -> bytes:
+        async with within(self._timeout_s, self._store):
+            return await self._store.get(self.key, offset, length)
+
+    def _damaged(self, reason: str) -> ObjectDamaged:
+        return ObjectDamaged(
+            f"{self._store.location} returned wrong bytes for {self.key}: {reason}"
+        )
