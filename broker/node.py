@@ -93,8 +93,10 @@ class BrokerNode:
         on_replaced: Callable[[MagnetarError], None] = lambda _error: None,
         tls: Tls | None = None,
         object_store: ObjectStore | None = None,
+        backup_store: ObjectStore | None = None,
     ) -> None:
         self._object_store = object_store
+        self._backup_store = backup_store or object_store
         self.settings = settings
         self.keys = ClusterKeys()
         self._store = store
@@ -263,6 +265,7 @@ class BrokerNode:
             open_link=partial(GrpcStream, self._peers),
             dialer=SdkDialer(self._peer_links),
             object_store=self._object_store,
+            backup_store=self._backup_store,
             on_replaced=self._on_replaced,
         )
         self.broker = Broker(context)

@@ -11,6 +11,7 @@ Modules, in reading order:
 - `garbage_collection`: when a process collects garbage
 - `configuration`: combines settings from flags, the environment and files
 - `security`: builds TLS, access control and logins from options
+- `object_stores`: opens the stores for offloading and backups from options
 - `advertised`: chooses the address that a process advertises
 - `interfaces`: finds this machine's addresses
 - `folder_identity`: detects that a standalone's folder was put back from a copy

@@ -49,6 +49,7 @@ from server.advertised import warn_if_loopback
 from server.folder_identity import is_copy, renew_identity
 from server.interfaces import boot_id
 from server.metadata_http import MetadataHttp
+from server.object_stores import ObjectStores
 from server.process import end_process
 from server.security import Security
 from server.waiting import session_when_available
@@ -83,6 +84,7 @@ class Standalone:
     amqp_port: int | None = None
     mqtt_port: int | None = None
     rocketmq_port: int | None = None
+    stores: ObjectStores = field(default_factory=ObjectStores)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +133,7 @@ class Broker:
     rocketmq_port: int | None = None
     kafka_listeners: Mapping[str, Address] = field(default_factory=dict)
     listener_ports: Mapping[int, tuple[str, str]] = field(default_factory=dict)
+    stores: ObjectStores = field(default_factory=ObjectStores)
 
 
 def _folder(path: Path) -> Path:
@@ -267,6 +270,8 @@ async def _running_broker(
         defaults=defaults,
         on_replaced=end_process,
         tls=tls,
+        object_store=settings.stores.objects,
+        backup_store=settings.stores.backups,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)
@@ -422,6 +427,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
             amqp_port=settings.amqp_port,
             mqtt_port=settings.mqtt_port,
             rocketmq_port=settings.rocketmq_port,
+            stores=settings.stores,
         )
         node = await stack.enter_async_context(
             _running_broker(

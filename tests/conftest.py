@@ -19,7 +19,7 @@ from hypothesis import settings
 
 from magnetar.authentication import VARIABLES
 
-pytest_plugins = ["tests.programs"]
+pytest_plugins = ["tests.programs", "tests.s3_server"]
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 

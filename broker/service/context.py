@@ -70,5 +70,7 @@ class BrokerContext:
     """Opens replication links to other clusters."""
     object_store: ObjectStore | None = None
     """Where ledgers are offloaded to."""
+    backup_store: ObjectStore | None = None
+    """Where backups are written to."""
     on_replaced: Callable[[MagnetarError], None] = lambda _error: None
     """Called when another broker has taken this broker's id. This broker then stops serving."""

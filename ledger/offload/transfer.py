@@ -18,12 +18,20 @@ from ledger.offload.layout import (
     tail_bytes,
 )
 from magnetar.ids import EntryId
-from magnetar.runtime.object_store import ObjectStore, ObjectStoreError
+from magnetar.runtime.object_store import (
+    PARTS_IN_FLIGHT,
+    ObjectStore,
+    ObjectStoreError,
+    SizedParts,
+    upload_part_bytes,
+)
 
 TAIL_BYTES: Final = 16 << 10
 """One request of this size gets the index of an object with 500 blocks."""
 READ_ENTRIES: Final = 4_096
 READ_BYTES: Final = 1 << 20
+PROGRESS_BYTES: Final = 1 << 20
+"""An upload finishes if the store takes this much per timeout."""
 
 Pace = Callable[[int], Awaitable[None]]
 """Called with the size of each part of a transfer. It may wait, to limit the rate."""
@@ -60,32 +68,45 @@ class LedgerObject:
         self.key = key
 
     async def upload(
-        self, builder: ObjectBuilder, entries: AsyncIterable[Sequence[bytes]], pace: Pace = unpaced
+        self,
+        builder: ObjectBuilder,
+        entries: AsyncIterable[Sequence[bytes]],
+        pace: Pace = unpaced,
+        max_bytes: int = 0,
     ) -> ObjectIndex:
-        """Store at least one entry, read the object back, and return its index if it is whole."""
+        """Store at least one entry, read the object back, and return its index if it is whole.
+
+        `max_bytes` is an upper bound of the object's size, which only a very large one needs.
+        """
         loop = asyncio.get_running_loop()
+        max_buffered_bytes = PARTS_IN_FLIGHT * upload_part_bytes(max_bytes)
 
         async def parts(timeout: asyncio.Timeout) -> AsyncIterator[bytes]:
             def store_works(works: bool) -> None:  # only the store's time counts
+                # A bucket shows no progress until it has a whole request of several parts.
+                timeouts = 1 + min(sent_bytes, max_buffered_bytes) // PROGRESS_BYTES
                 if not (timeout.expired() or ended):
-                    timeout.reschedule(loop.time() + self._timeout_s if works else None)
+                    timeout.reschedule(loop.time() + self._timeout_s * timeouts if works else None)
 
+            sent_bytes = 0
             store_works(False)
             async for bodies in entries:
                 for part in builder.add(bodies):
                     await pace(len(part))
+                    sent_bytes += len(part)
                     store_works(True)
                     yield part
                     store_works(False)
             last = builder.finish()
             await pace(len(last))
+            sent_bytes += len(last)
             store_works(True)
             yield last
 
         ended = False
         try:
             async with within(self._timeout_s, self._store) as timeout:
-                await self._store.put(self.key, parts(timeout))
+                await self._store.put(self.key, SizedParts(parts(timeout), max_bytes))
         finally:
             ended = True
         written = builder.index

@@ -15,6 +15,8 @@ simulator can pass deterministic ones.
 - `file_disk`: a `Disk` backed by a real folder.
 - `object_store`: the `ObjectStore` interface.
 - `folder_store`: an `ObjectStore` backed by a real folder.
+- `s3_store`: an `ObjectStore` backed by an S3-compatible bucket.
+- `s3_keys`: finds the access keys for a bucket.
 - `file_sync`: makes files and folders durable.
 - `small_files`: reads the files that hold settings, keys and credentials.
 - `openid`: HTTP requests to an identity provider.

@@ -1,6 +1,7 @@
 """An `ObjectStore` in a folder, which is local or shared by several machines.
 
-Each store has its own threads, so a network file system that hangs blocks no other file or lookup.
+Each store has its own daemon threads, so a network file system that hangs blocks no other file or
+lookup, and does not keep the process from exiting.
 """
 
 from __future__ import annotations
@@ -8,59 +9,61 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from io import BufferedWriter
 from pathlib import Path
 from typing import Final, TypeVar
 
-from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_data, sync_folder
-from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
+from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
 
 THREADS: Final = 8
 UNFINISHED: Final = ".unfinished"
 SYNC_BYTES: Final = 8 << 20
 """A put syncs this often, because one large sync would delay a bookie on the same disk."""
 _CREATE_ATTEMPTS: Final = 10
+_NO_SUCH_FILE: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
 
 _Result = TypeVar("_Result")
 
 
 class FolderStore:
-    """Keeps each object in a file below `root`. The root must exist."""
+    """Keeps each object in a file below `root`. The root must exist.
+
+    A listing does not enter symbolic links, so a sweep cannot leave the folder.
+    """
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._threads = ThreadPoolExecutor(THREADS, "folder-store")
+        self._threads = asyncio.Semaphore(THREADS)
 
     @property
     def location(self) -> str:
         return str(self._root)
 
     async def put(self, key: str, parts: AsyncIterable[bytes]) -> None:
-        path = self._path(key)
-        unfinished = path.with_name(path.name + UNFINISHED)
-        file = await self._run(f"create {key}", partial(self._create, unfinished))
+        file = _NewFile(self._root, self._path(key))
         try:
-            unsynced_bytes = 0
+            await self._run(f"create {key}", file.create)
             async for part in parts:
                 await self._run(f"write {key}", partial(file.write, part))
-                if (unsynced_bytes := unsynced_bytes + len(part)) >= SYNC_BYTES:
-                    await self._run(f"write {key}", partial(_sync, file))
-                    unsynced_bytes = 0
-            await self._run(f"write {key}", partial(self._finish, file, unfinished, path))
+            await self._run(f"write {key}", file.finish)
         except BaseException:
             with suppress(RuntimeError):  # the interpreter is exiting
-                self._threads.submit(self._discard, file, unfinished)
+                _start_thread(file.discard)
             raise
 
     async def get(self, key: str, offset: int, length: int) -> bytes:
-        return await self._run(f"read {key}", partial(_read, self._path(key), offset, length))
+        found = await self._run(f"read {key}", partial(self._read, self._path(key), offset, length))
+        if found is None:
+            raise ObjectNotFound(f"cannot read {key} in {self._root}: there is no such file")
+        return found
 
     async def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
+        check_key(folder)
         left = [folder]
         while left:
             key = left.pop()
@@ -70,74 +73,144 @@ class FolderStore:
                 yield found
 
     async def delete(self, key: str) -> None:
-        await self._run(f"delete {key}", partial(self._delete, self._path(key)))
+        await self._run(f"delete {key}", partial(_delete, self._root, self._path(key)))
 
     def _path(self, key: str) -> Path:
-        if any(part in ("", ".", "..") or "\0" in part for part in key.split("/")):
-            raise InvalidArgument(f"{key!r} is not the key of an object")
+        check_key(key)
         return self._root / key
 
     async def _run(self, action: str, work: Callable[[], _Result]) -> _Result:
+        """Run `work` on a thread, which counts against `THREADS` even if the caller gives up."""
+        loop = asyncio.get_running_loop()
+        outcome: asyncio.Future[_Result] = loop.create_future()
+
+        def report(settle: Callable[[], None]) -> None:
+            self._threads.release()
+            if not outcome.cancelled():
+                settle()
+
+        def run() -> None:
+            try:
+                settle = partial(outcome.set_result, work())
+            except Exception as error:
+                settle = partial(outcome.set_exception, error)
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(report, settle)
+
+        failed = f"cannot {action} in {self._root}"
+        await self._threads.acquire()
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._threads, work)
+            _start_thread(run)
+        except RuntimeError as error:
+            self._threads.release()
+            raise ObjectStoreError(f"{failed}: {error}") from error
+        try:
+            return await outcome
         except OSError as error:
-            kind = ObjectNotFound if error.errno == errno.ENOENT else ObjectStoreError
-            raise kind(f"cannot {action} in {self._root}: {error.strerror or error}") from error
+            raise ObjectStoreError(f"{failed}: {error.strerror or error}") from error
 
-    def _folders_of(self, path: Path) -> tuple[Path, ...]:
-        """Return the folders between a file and the root, innermost first."""
-        return tuple(self._root / one for one in path.relative_to(self._root).parents[:-1])
-
-    def _create(self, path: Path) -> BufferedWriter:
-        for _ in range(_CREATE_ATTEMPTS):
-            with suppress(FileNotFoundError):  # a delete has removed a folder that was empty
-                for folder in reversed(self._folders_of(path)):
-                    folder.mkdir(exist_ok=True)
-                return path.open("wb")
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
-
-    def _finish(self, file: BufferedWriter, unfinished: Path, path: Path) -> None:
-        _sync(file)
-        file.close()
-        unfinished.replace(path)
-        for folder in (*self._folders_of(path), self._root):
-            sync_folder(folder)
-
-    def _discard(self, file: BufferedWriter, unfinished: Path) -> None:
-        with suppress(OSError):
-            file.close()
-        with suppress(OSError):
-            self._delete(unfinished)
+    def _read(self, path: Path, offset: int, length: int) -> bytes | None:
+        try:
+            with path.open("rb") as file:
+                file.seek(offset)
+                return file.read(max(min(length, os.fstat(file.fileno()).st_size - offset), 0))
+        except _NO_SUCH_FILE:
+            _check_root(self._root)
+            return None
 
     def _scan(self, key: str) -> tuple[tuple[ObjectInfo, ...], tuple[str, ...]]:
         try:
-            with os.scandir(self._path(key)) as entries:
+            with os.scandir(self._root / key) as entries:
                 found = [*entries]
-        except FileNotFoundError:
-            self._root.stat()
+        except _NO_SUCH_FILE:
+            _check_root(self._root)
             return (), ()
         files, folders = [], []
         for entry in found:
             with suppress(FileNotFoundError):
-                if entry.is_dir():
+                if entry.is_dir(follow_symlinks=False):
                     folders.append(f"{key}/{entry.name}")
-                else:
+                elif os.path.isfile(entry) if entry.is_symlink() else entry.is_file():
                     files.append(ObjectInfo(f"{key}/{entry.name}", entry.stat().st_size))
         return tuple(files), tuple(folders)
 
-    def _delete(self, path: Path) -> None:
-        path.unlink(missing_ok=True)
-        with suppress(OSError):  # the first folder that is not empty
-            for folder in self._folders_of(path):
-                folder.rmdir()
+
+class _NewFile:
+    """The file of a put. `discard` may be called before, during or after any other method."""
+
+    def __init__(self, root: Path, path: Path) -> None:
+        self._root = root
+        self._path = path
+        self._unfinished = path.with_name(path.name + UNFINISHED)
+        self._lock = threading.Lock()
+        self._file: BufferedWriter | None = None
+        self._discarded = False
+        self._unsynced_bytes = 0
+
+    def create(self) -> None:
+        with self._lock:
+            for _ in range(_CREATE_ATTEMPTS):
+                if self._discarded:
+                    return
+                _check_root(self._root)
+                with suppress(FileNotFoundError):  # a delete has removed a folder that was empty
+                    for folder in reversed(_folders_of(self._root, self._path)):
+                        folder.mkdir(exist_ok=True)
+                    self._unfinished.unlink(missing_ok=True)
+                    self._file = self._unfinished.open("xb")
+                    return
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+
+    def write(self, part: bytes) -> None:
+        with self._lock:
+            if self._file is not None:
+                self._unsynced_bytes += self._file.write(part)
+                if self._unsynced_bytes >= SYNC_BYTES:
+                    self._sync(self._file)
+
+    def finish(self) -> None:
+        with self._lock:
+            if self._file is not None:
+                self._sync(self._file)
+                self._file.close()
+                self._unfinished.replace(self._path)
+                for folder in (*_folders_of(self._root, self._path), self._root):
+                    sync_folder(folder)
+
+    def discard(self) -> None:
+        with self._lock:
+            file, self._file, self._discarded = self._file, None, True
+            if file is not None:
+                with suppress(OSError):
+                    file.close()
+            with suppress(OSError):
+                _delete(self._root, self._unfinished)
+
+    def _sync(self, file: BufferedWriter) -> None:
+        file.flush()
+        sync_data(file.fileno())
+        self._unsynced_bytes = 0
 
 
-def _sync(file: BufferedWriter) -> None:
-    file.flush()
-    sync_data(file.fileno())
+def _start_thread(work: Callable[[], None]) -> None:
+    threading.Thread(target=work, name="folder-store", daemon=True).start()
 
 
-def _read(path: Path, offset: int, length: int) -> bytes:
-    with path.open("rb") as file:
-        file.seek(offset)
-        return file.read(length)
+def _check_root(root: Path) -> None:
+    if not root.is_dir():
+        raise OSError("the folder does not exist; create or mount it")
+
+
+def _folders_of(root: Path, path: Path) -> tuple[Path, ...]:
+    """Return the folders between a file and the root, innermost first."""
+    return tuple(root / one for one in path.relative_to(root).parents[:-1])
+
+
+def _delete(root: Path, path: Path) -> None:
+    try:
+        path.unlink()
+    except _NO_SUCH_FILE:
+        _check_root(root)
+    with suppress(OSError):  # the first folder that is not empty
+        for folder in _folders_of(root, path):
+            folder.rmdir()

@@ -8,9 +8,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
-from magnetar.errors import StorageError
+from magnetar.errors import InvalidArgument, StorageError
+
+MIN_PART_BYTES: Final = 5 << 20
+"""S3's minimum for each part of a multipart upload but the last."""
+MAX_PARTS: Final = 10_000
+PARTS_IN_FLIGHT: Final = 2
 
 
 class ObjectStoreError(StorageError):
@@ -29,8 +34,30 @@ class ObjectInfo:
     size_bytes: int
 
 
+@dataclass(frozen=True, slots=True)
+class SizedParts:
+    """The parts of a put, with an upper bound of their size. An object above 48 GiB needs one."""
+
+    parts: AsyncIterable[bytes]
+    size_bytes: int
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return aiter(self.parts)
+
+
+def upload_part_bytes(size_bytes: int) -> int:
+    """Return the size of the requests in which a bucket gets an object of at most this size."""
+    return max(MIN_PART_BYTES, -(-size_bytes // MAX_PARTS))
+
+
+def check_key(key: str) -> None:
+    """Raise InvalidArgument if a key could name something outside the store's root."""
+    if any(part in ("", ".", "..") or "\0" in part for part in key.split("/")):
+        raise InvalidArgument(f"{key!r} is not the key of an object")
+
+
 class ObjectStore(Protocol):
-    """A bucket or a folder. Every method can raise ObjectStoreError."""
+    """A bucket or a folder. Every method can raise ObjectStoreError, and none has a timeout."""
 
     @property
     def location(self) -> str:

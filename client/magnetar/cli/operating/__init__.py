@@ -6,6 +6,7 @@ They import server code only when they run.
 - `option_groups`: declares options that several commands share.
 - `access_options`: the access control options of servers.
 - `tls_options`: the options of servers for TLS and for logging in to the metadata store.
+- `store_options`: the options that name the object stores.
 - `config`: `magnetar config show`.
 - `doctor`: `magnetar doctor`.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.

@@ -16,6 +16,7 @@ import typer
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY
 from magnetar.cli.operating.option_groups import with_options
+from magnetar.cli.operating.store_options import STORE_OPTIONS
 from magnetar.cli.operating.tls_options import (
     CERTIFICATE_OPTIONS,
     METADATA_CREDENTIALS,
@@ -222,7 +223,7 @@ def _set_values(
     return values_of(settings_of(context, process, changes))
 
 
-@with_options(*ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT)
+@with_options(*ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT, *STORE_OPTIONS)
 def standalone(
     context: typer.Context,
     data: DataFolder,
@@ -245,6 +246,7 @@ def standalone(
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
+    from server.object_stores import ObjectStores
     from server.parts import Standalone, serve_standalone
     from server.process import run
 
@@ -262,6 +264,7 @@ def standalone(
         amqp_port,
         mqtt_port,
         rocketmq_port,
+        ObjectStores.of(context.params, create_folders=True),
     )
     run(lambda: serve_standalone(settings))
 
@@ -342,7 +345,13 @@ def bookie(
 
 
 @with_options(
-    *ACCESS_OPTIONS, SECRETS_KEY, *TLS_OPTIONS, TLS_PORT, PLAIN_STORAGE, METADATA_CREDENTIALS
+    *ACCESS_OPTIONS,
+    SECRETS_KEY,
+    *TLS_OPTIONS,
+    TLS_PORT,
+    PLAIN_STORAGE,
+    METADATA_CREDENTIALS,
+    *STORE_OPTIONS,
 )
 def broker(
     context: typer.Context,
@@ -378,6 +387,7 @@ def broker(
         named_listeners,
         protocol_listeners,
     )
+    from server.object_stores import ObjectStores
     from server.parts import Broker, serve_broker
     from server.process import run
 
@@ -411,6 +421,7 @@ def broker(
         amqp_port=amqp_port,
         mqtt_port=mqtt_port,
         rocketmq_port=rocketmq_port,
+        stores=ObjectStores.of(context.params),
     )
     run(lambda: serve_broker(settings))
 

@@ -1,0 +1,262 @@
+"""An `ObjectStore` in a bucket of S3 or of a compatible server. It needs the extra `s3`.
+
+obstore signs, sends and receives on its own threads, without the GIL. It sends the parts of a put
+without copying them, and a get copies its bytes once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final
+
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.object_store import (
+    PARTS_IN_FLIGHT,
+    ObjectInfo,
+    ObjectNotFound,
+    ObjectStoreError,
+    SizedParts,
+    check_key,
+    upload_part_bytes,
+)
+from magnetar.runtime.s3_keys import KeySource, S3Keys
+
+if TYPE_CHECKING:
+    from obstore.store import ClientConfig, S3Config, S3Credential
+    from obstore.store import S3Store as Client
+
+RETRIES: Final = 3
+"""How often obstore repeats a request after a lost connection or a 5xx status, within a second."""
+REQUEST_TIMEOUT: Final = timedelta(days=1)
+"""Callers have their own timeouts. obstore's default would fail a large part on a slow link."""
+ABORT_TIMEOUT_S: Final = 2.0
+"""How long an interrupted put waits for the store to discard its parts."""
+LIST_PAGE: Final = 1_000
+MAX_REASON_LENGTH: Final = 300
+
+_STATUS: Final = re.compile(r"status code: (\d{3}[A-Za-z ]*)")
+_CODE: Final = re.compile(r"<Code>([^<]*)</Code>")
+_MESSAGE: Final = re.compile(r"<Message>([^<]*)</Message>")
+_CAUSE: Final = re.compile(r'(?:message: |error: |^\s*)"([^"\n]+)",$|error: (\w+\(\s*\w+)', re.M)
+_QUERY: Final = re.compile(r"\?\S+")
+
+
+@dataclass(frozen=True, slots=True)
+class Bucket:
+    """A bucket, and how to reach it. Without `keys`, the machine's or pod's AWS role is used."""
+
+    name: str
+    prefix: str = ""
+    endpoint: str = ""
+    region: str = ""
+    keys: KeySource | None = None
+    trust_certs_pem: str = ""
+
+
+class S3Store:
+    """Keeps objects below the prefix of a bucket. Creating it sends no request.
+
+    Raises InvalidArgument if obstore is missing or refuses the settings.
+    """
+
+    def __init__(self, bucket: Bucket) -> None:
+        if bucket.endpoint and bucket.keys is None:
+            raise InvalidArgument(f"{bucket.endpoint} needs access keys; only AWS has roles")
+        self._bucket = bucket
+        self._keys = bucket.keys() if bucket.keys else None
+        self._client = _client(bucket, self._keys)
+
+    @property
+    def location(self) -> str:
+        return f"s3://{self._bucket.name}/{self._bucket.prefix}".rstrip("/")
+
+    async def put(self, key: str, parts: AsyncIterable[bytes]) -> None:
+        check_key(key)
+        part_bytes = upload_part_bytes(parts.size_bytes if isinstance(parts, SizedParts) else 0)
+        source, feed, size_bytes = aiter(parts), _Feed(), 0
+        async for part in source:
+            feed.ready.append(part)
+            if (size_bytes := size_bytes + len(part)) > part_bytes:
+                return await self._put_in_parts(key, source, feed, part_bytes)
+        with self._request(f"write {key}") as client:
+            await client.put_async(key, iter(feed.ready), use_multipart=False)
+
+    async def get(self, key: str, offset: int, length: int) -> bytes:
+        check_key(key)
+        with suppress(_PastTheEnd), self._request(f"read {key}") as client:
+            # HTTP has no empty range.
+            found = await client.get_range_async(key, start=offset, length=max(length, 1))
+            return found.to_bytes()[:length]
+        return b""
+
+    async def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
+        check_key(folder)
+        with self._request(f"list {folder}") as client:
+            pages = client.list(folder, chunk_size=LIST_PAGE)
+        while True:
+            with self._request(f"list {folder}"):
+                page = await anext(pages, None)
+            if page is None:
+                return
+            for found in page:
+                if found["path"] != folder:  # the empty object with which consoles show a folder
+                    yield ObjectInfo(found["path"], found["size"])
+
+    async def delete(self, key: str) -> None:
+        check_key(key)
+        with suppress(ObjectNotFound), self._request(f"delete {key}") as client:
+            await client.delete_async(key)
+
+    async def _put_in_parts(
+        self, key: str, source: AsyncIterator[bytes], feed: _Feed, part_bytes: int
+    ) -> None:
+        """Read `source` in the caller's task, so that its errors and timeouts stay unchanged."""
+        with self._request(f"write {key}") as client:
+            upload = asyncio.ensure_future(
+                client.put_async(key, feed, chunk_size=part_bytes, max_concurrency=PARTS_IN_FLIGHT)
+            )
+        upload.add_done_callback(lambda _upload: feed.abort())
+        try:
+            while await feed.wants_more() and (part := await anext(source, None)) is not None:
+                feed.add(part)
+            feed.end()
+            await asyncio.wait([upload])
+        except BaseException:
+            # obstore aborts the upload if its input fails, but not if it is cancelled.
+            feed.abort()
+            try:
+                await asyncio.wait([upload], timeout=ABORT_TIMEOUT_S)
+            finally:
+                if not upload.cancel() and not upload.cancelled():
+                    upload.exception()
+            raise
+        with self._request(f"write {key}"):
+            upload.result()
+
+    @contextmanager
+    def _request(self, action: str) -> Iterator[Client]:
+        """Yield a client with the current keys, and translate its errors."""
+        failed = f"cannot {action} in {self.location}"
+        try:
+            if self._bucket.keys and (keys := self._bucket.keys()) != self._keys:
+                self._client, self._keys = _client(self._bucket, keys), keys
+        except InvalidArgument as error:
+            raise ObjectStoreError(f"{failed}: {error}") from None
+        try:
+            yield self._client
+        except Exception as error:
+            reason = _reason(error)
+            kind = ObjectStoreError
+            if reason.startswith("416"):
+                kind = _PastTheEnd
+            elif isinstance(error, FileNotFoundError) and "NoSuchBucket" not in reason:
+                kind = ObjectNotFound
+            # The cause is left out, because a response can repeat the session token.
+            raise kind(f"{failed}: {reason}") from None
+
+
+class _PastTheEnd(ObjectStoreError):
+    """A range begins at or after the end of the object."""
+
+
+class _Feed:
+    """Passes parts from the task of a put to obstore, which reads them in tasks of its own."""
+
+    def __init__(self) -> None:
+        self.ready: deque[bytes] = deque()
+        self._ended = self._aborted = False
+        self._changed = asyncio.Event()
+        self._empty = asyncio.Event()
+
+    async def wants_more(self) -> bool:
+        """Wait until obstore has taken all parts, and return whether the upload still runs."""
+        await self._empty.wait()
+        self._empty.clear()
+        return not self._aborted
+
+    def add(self, part: bytes) -> None:
+        self.ready.append(part)
+        self._changed.set()
+
+    def end(self) -> None:
+        self._ended = True
+        self._changed.set()
+
+    def abort(self) -> None:
+        self._aborted = True
+        self._changed.set()
+        self._empty.set()
+
+    def __aiter__(self) -> _Feed:
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._aborted:
+            if self.ready:
+                return self.ready.popleft()
+            if self._ended:
+                raise StopAsyncIteration
+            self._changed.clear()
+            self._empty.set()
+            await self._changed.wait()
+        raise ObjectStoreError("the upload was interrupted")
+
+
+def _client(bucket: Bucket, keys: S3Keys | None) -> Client:
+    try:
+        from obstore.exceptions import BaseError
+        from obstore.store import S3Store as Client
+    except ImportError:
+        raise InvalidArgument(
+            f"s3://{bucket.name} needs the package obstore; run `pip install 'magnetar[s3]'`"
+        ) from None
+
+    def credential() -> S3Credential:
+        assert keys is not None
+        return {
+            "access_key_id": keys.key_id,
+            "secret_access_key": keys.secret,
+            "token": keys.session_token or None,
+            "expires_at": None,
+        }
+
+    config: S3Config = {"disable_bulk_delete": True}  # which some stores lack
+    if bucket.endpoint:  # under both names, or AWS_ENDPOINT_URL_S3 would override it
+        config |= {"endpoint": bucket.endpoint, "aws_endpoint_url_s3": bucket.endpoint}
+    if bucket.region:
+        config["region"] = bucket.region
+    options: ClientConfig = {
+        "allow_http": bucket.endpoint.startswith("http://"),
+        "timeout": REQUEST_TIMEOUT,
+    }
+    if bucket.trust_certs_pem:
+        options["root_certificate"] = bucket.trust_certs_pem
+    try:
+        return Client(
+            bucket.name,
+            prefix=bucket.prefix or None,
+            config=config,
+            client_options=options,
+            retry_config={"max_retries": RETRIES},
+            # Unlike keys in `config`, these are not mixed with AWS_SESSION_TOKEN.
+            credential_provider=credential if keys else None,
+        )
+    except (BaseError, ValueError) as error:
+        raise InvalidArgument(f"cannot use s3://{bucket.name}: {_reason(error)}") from None
+
+
+def _reason(error: Exception) -> str:
+    """Return one line of obstore's long message, without the parts that can have secrets."""
+    text = str(error)
+    parts = [found[1].strip() for one in (_STATUS, _CODE, _MESSAGE) if (found := one.search(text))]
+    if not parts:
+        parts = [_QUERY.sub("", text.partition("\n")[0]).removeprefix("Generic S3 error: ")]
+        parts[0] = re.sub(r" in [\d.]+\w+s\b.* - ", ": ", parts[0])
+        parts += ["".join("".join(one).split("\n")) for one in _CAUSE.findall(text)[-1:]]
+    return _QUERY.sub("", " ".join(": ".join(parts).split()))[-MAX_REASON_LENGTH:]

@@ -1,0 +1,329 @@
+"""What every `ObjectStore` does, and then what is special about a bucket and about a folder."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import socket
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+from magnetar.errors import InvalidArgument
+from magnetar.runtime import folder_store, s3_store
+from magnetar.runtime.folder_store import FolderStore
+from magnetar.runtime.object_store import (
+    MAX_PARTS,
+    MIN_PART_BYTES,
+    ObjectNotFound,
+    ObjectStoreError,
+    SizedParts,
+    put_bytes,
+    upload_part_bytes,
+)
+from magnetar.runtime.s3_keys import S3Keys
+from magnetar.runtime.s3_store import Bucket, S3Store
+from tests.memory_objects import MemoryObjects
+from tests.s3_server import KEYS
+
+MIB = 1 << 20
+
+
+@pytest.fixture(params=["memory", "folder", "s3"])
+def store(request, tmp_path):
+    if request.param == "s3":
+        s3 = request.getfixturevalue("s3")
+        return s3.store(s3.new_bucket())
+    return FolderStore(tmp_path) if request.param == "folder" else MemoryObjects()
+
+
+def block(number: int) -> bytes:
+    return bytes([number]) * MIB
+
+
+async def blocks(count: int, then=None):
+    for number in range(count):
+        yield block(number)
+    if then is not None:
+        await then()
+
+
+async def listed(store, folder: str) -> dict[str, int]:
+    return {found.key: found.size_bytes async for found in store.list(folder)}
+
+
+async def threads_end() -> None:
+    for thread in threading.enumerate():
+        if thread.name == "folder-store":
+            await asyncio.to_thread(thread.join, 60)
+
+
+async def test_a_get_returns_the_part_of_its_range_that_exists(store):
+    await put_bytes(store, "a/b", b"0123456789")
+
+    for offset, length in [(0, 10), (3, 4), (8, 1 << 40), (10, 1), (99, 5), (3, 0)]:
+        found = await store.get("a/b", offset, length)
+        assert type(found) is bytes and found == b"0123456789"[offset : offset + length]
+
+
+async def test_an_object_can_be_empty(store):
+    await store.put("a/empty", blocks(0))
+
+    assert await store.get("a/empty", 0, 5) == b""
+    assert await listed(store, "a") == {"a/empty": 0}
+
+
+async def test_a_missing_object_is_not_found_and_can_be_deleted(store):
+    await put_bytes(store, "a/kept", b"x")
+    await put_bytes(store, "a/gone", b"x")
+    await store.delete("a/gone")
+
+    for key in ("a/gone", "b/c", "a", "a/kept/below"):
+        await store.delete(key)
+        for length in (0, 1):
+            with pytest.raises(ObjectNotFound):
+                await store.get(key, 0, length)
+    assert await listed(store, "a") == {"a/kept": 1}
+
+
+async def test_a_listing_has_the_objects_below_a_folder(store, monkeypatch):
+    monkeypatch.setattr(s3_store, "LIST_PAGE", 1)
+    for key in ("a/1/x", "a/1/deep/y-2_.z", "a/10/x", "b"):
+        await put_bytes(store, key, key.encode())
+
+    assert await listed(store, "a/1") == {"a/1/x": 5, "a/1/deep/y-2_.z": 15}
+    assert await listed(store, "b") == await listed(store, "c") == {}
+
+
+async def test_an_object_of_several_requests_keeps_the_order_of_its_parts(store):
+    await store.put("a/large", blocks(7))
+
+    assert await store.get("a/large", 0, 8 * MIB) == b"".join(map(block, range(7)))
+
+
+@pytest.mark.parametrize("count", [1, 6])
+async def test_an_error_of_the_parts_comes_out_unchanged_and_stores_nothing(store, count):
+    error = FileNotFoundError("not the store's")
+
+    async def fail():
+        raise error
+
+    with pytest.raises(FileNotFoundError) as raised:
+        await store.put("a/b", blocks(count, fail))
+
+    await threads_end()
+    assert raised.value is error and await listed(store, "a") == {}
+
+
+async def cancel_a_put(store) -> None:
+    waiting = asyncio.Event()
+
+    async def wait():
+        waiting.set()
+        await asyncio.Future()
+
+    put = asyncio.create_task(store.put("a/b", blocks(6, wait)))
+    await waiting.wait()
+    with pytest.raises(ObjectNotFound):
+        await store.get("a/b", 0, 1)
+    put.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await put
+
+
+async def test_a_cancelled_put_stores_nothing(store):
+    await cancel_a_put(store)
+
+    await threads_end()
+    assert await listed(store, "a") == {}
+
+
+@pytest.mark.parametrize("store", ["folder", "s3"], indirect=True)
+async def test_a_key_cannot_leave_the_root(store):
+    for key in ("../a", "/a", "a//b", "a/./b", "", "a\0"):
+        for request in (put_bytes(store, key, b""), store.delete(key), store.get(key, 0, 1)):
+            with pytest.raises(InvalidArgument):
+                await request
+        with pytest.raises(InvalidArgument):
+            await listed(store, key)
+
+
+async def all_requests_fail(store, reason: str) -> None:
+    requests = put_bytes(store, "a/b", b"x"), store.put("a/c", blocks(6)), store.get("a/b", 0, 1)
+    requests += store.delete("a/b"), listed(store, "a")
+    for error in await asyncio.gather(*requests, return_exceptions=True):
+        assert type(error) is ObjectStoreError
+        assert reason in str(error) and store.location in str(error) and "\n" not in str(error)
+
+
+async def test_a_missing_bucket_fails_every_request(s3):
+    await all_requests_fail(s3.store("missing"), "NoSuchBucket")
+
+
+async def test_a_server_that_is_down_fails_every_request(no_aws_variables, monkeypatch):
+    monkeypatch.setattr(s3_store, "RETRIES", 0)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        endpoint = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        store = S3Store(Bucket("b", endpoint=endpoint, keys=lambda: KEYS))
+
+        await all_requests_fail(store, "Connection refused")
+
+
+async def test_an_error_leaves_out_a_token_that_the_response_repeats(s3):
+    keys = S3Keys("id", "secret", "the-token")
+    store = S3Store(Bucket(s3.new_bucket(), endpoint=s3.endpoint, keys=lambda: keys))
+    s3.on_request = lambda request: (
+        "400 Bad Request",
+        "<Error><Code>ExpiredToken</Code><Message>It has expired.</Message>"
+        f"<Token-0>{request['HTTP_X_AMZ_SECURITY_TOKEN']}</Token-0></Error>",
+    )
+
+    with pytest.raises(ObjectStoreError, match=r"ExpiredToken: It has expired\.$") as raised:
+        await store.get("a", 0, 1)
+
+    assert "the-token" not in str(raised.value) and raised.value.__suppress_context__
+
+
+async def test_a_request_is_repeated_after_a_servers_error(s3):
+    store = s3.store(s3.new_bucket())
+    s3.on_request = lambda _: ("503 Slow Down", "") if len(s3.requests) == 1 else None
+
+    await put_bytes(store, "a", b"x")
+
+    assert await store.get("a", 0, 1) == b"x"
+
+
+async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):
+    monkeypatch.setattr(s3_store, "ABORT_TIMEOUT_S", 60)
+    bucket = s3.new_bucket()
+
+    await cancel_a_put(s3.store(bucket))
+
+    assert "uploads" in s3.requests[0]["QUERY_STRING"] and s3.unfinished_uploads(bucket) == 0
+
+
+async def test_a_put_reads_only_two_requests_ahead_of_the_bucket(s3):
+    bucket, read, responding = s3.new_bucket(), 0, threading.Event()
+    arrived, loop = asyncio.Semaphore(0), asyncio.get_running_loop()
+
+    async def endless():
+        nonlocal read
+        for read in itertools.islice(itertools.count(1), 100):
+            yield block(read)
+
+    def hold_parts(request):
+        if "partNumber" not in request["QUERY_STRING"]:
+            return None
+        loop.call_soon_threadsafe(arrived.release)
+        responding.wait(60)
+        return "403 Forbidden", "<Error><Code>QuotaExceeded</Code></Error>"
+
+    s3.on_request = hold_parts
+    put = asyncio.create_task(s3.store(bucket).put("a", endless()))
+    await arrived.acquire()
+    await arrived.acquire()
+    responding.set()
+
+    with pytest.raises(ObjectStoreError, match="QuotaExceeded"):
+        await put
+    assert read <= 12 and s3.unfinished_uploads(bucket) == 0
+
+
+async def test_the_parts_of_a_very_large_object_are_larger(s3):
+    store = s3.store(s3.new_bucket())
+
+    await store.put("a", SizedParts(blocks(7), 6 * MIB * MAX_PARTS))
+
+    parts = [one for one in s3.requests if "partNumber" in one["QUERY_STRING"]]
+    assert sorted(int(one["CONTENT_LENGTH"]) for one in parts) == [MIB, 6 * MIB]
+    assert upload_part_bytes(0) == MIN_PART_BYTES
+    assert upload_part_bytes(1 << 40) * MAX_PARTS >= 1 << 40
+
+
+def test_without_obstore_the_error_names_the_extra(monkeypatch):
+    monkeypatch.setitem(sys.modules, "obstore.store", None)
+
+    with pytest.raises(InvalidArgument, match=r"pip install 'magnetar\[s3\]'"):
+        S3Store(Bucket("b", endpoint="http://127.0.0.1:1", keys=lambda: KEYS))
+
+
+async def test_a_missing_root_fails_every_request_and_is_not_created(tmp_path):
+    await all_requests_fail(FolderStore(tmp_path / "unmounted"), "create or mount it")
+
+    assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "code"),
+    [(folder_store, "sync_data", errno.ENOSPC), (Path, "open", errno.EROFS)],
+)
+async def test_a_full_or_read_only_disk_fails_a_put_and_keeps_no_file(
+    tmp_path, monkeypatch, owner, name, code
+):
+    def fail(*_arguments):
+        raise OSError(code, errno.errorcode[code])
+
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, name, fail)
+        with pytest.raises(ObjectStoreError, match=errno.errorcode[code]):
+            await put_bytes(FolderStore(tmp_path), "a/b/c", b"x")
+
+    await threads_end()
+    assert not any(tmp_path.iterdir())
+
+
+async def test_the_root_can_be_a_link_but_a_listing_enters_none(tmp_path):
+    root, outside = tmp_path / "root", tmp_path / "outside"
+    root.mkdir()
+    outside.mkdir()
+    (outside / "file").write_bytes(b"other")
+    (tmp_path / "link").symlink_to(root)
+    store = FolderStore(tmp_path / "link")
+    await put_bytes(store, "a/b", b"x")
+    links = {"out": outside, "up": "..", "loop": "loop", "dangling": "none"}
+    for name, target in (links | {"c.unfinished": outside / "file"}).items():
+        (root / "a" / name).symlink_to(target)
+
+    await put_bytes(store, "a/c", b"xy")
+
+    assert await listed(store, "a") == {"a/b": 1, "a/c": 2}
+    assert (outside / "file").read_bytes() == b"other"
+
+
+async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_path, monkeypatch):
+    opening, may_open, real = threading.Event(), threading.Event(), Path.open
+
+    def slow_open(*arguments):
+        opening.set()
+        may_open.wait(60)
+        return real(*arguments)
+
+    monkeypatch.setattr(Path, "open", slow_open)
+    put = asyncio.create_task(put_bytes(FolderStore(tmp_path), "a/b", b"x"))
+    await asyncio.to_thread(opening.wait, 60)
+    put.cancel()
+    await asyncio.wait([put])
+    may_open.set()
+
+    await threads_end()
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_process_exits_while_its_folder_hangs(tmp_path):
+    program = """if True:
+        import asyncio, os, pathlib
+        from magnetar.runtime.folder_store import FolderStore
+
+        async def main():
+            os.mkfifo("hangs")
+            reading = asyncio.create_task(FolderStore(pathlib.Path()).get("hangs", 0, 1))
+            await asyncio.sleep(0)
+
+        asyncio.run(main())
+    """
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=60)
