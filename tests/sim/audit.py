@@ -63,6 +63,7 @@ class MetadataAudit:
         self.on_repair: Callable[[LedgerMetadata, LedgerMetadata], None] = lambda *_: None
         self.on_new_ensemble: Callable[[LedgerMetadata], None] = lambda _: None
         self.on_created: Callable[[LedgerMetadata], None] = lambda _: None
+        self.on_topic: Callable[[TopicRecord, TopicRecord], None] = lambda *_: None
         self.repairs = 0
         tree.observers.append(self.observe)
 
@@ -183,7 +184,7 @@ class MetadataAudit:
             if topic.deleting:
                 continue
             listed = {
-                *(info.ledger_id for info in topic.ledgers),
+                *(info.ledger_id for info in topic.ledgers if info.on_bookies),
                 *topic.state_ledgers,
                 *topic.schedule_ledgers,
                 *topic.compaction.ledgers,
@@ -202,6 +203,7 @@ class MetadataAudit:
             return
         if before is not None:
             self._topic_changed(self.topics[before.name], after)
+            self.on_topic(self.topics[before.name], after)
         self.topics[after.name] = after
         self.deleted_topics.discard(after.name)
 

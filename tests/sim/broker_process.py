@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -147,10 +148,16 @@ class BrokerProcess(LedgerUser):
             connect=partial(balancing.SimPeer, self.network),
             dialer=self.dialer(),
         )
+        if offloads := self.world.offloads:
+            limits = replace(limits, topic_scan_interval_s=3.0)
+            settings = replace(context.settings, limits=limits, offload=offloads.plan.limits)
+            context = replace(context, settings=settings, object_store=offloads.connect(self))
         broker = Broker(self.adjusted(context))
         await broker.start()
         await self.network.listen(address, self._accept)
         self.broker = broker
+        if offloads:
+            self.world.loop.spawn(self.host.run_queue, offloads.read_cold(broker, self.chance()))
         if config.hand_offs:
             self.world.loop.spawn(self.host.run_queue, balancing.operate(self))
 

@@ -26,6 +26,8 @@ from tests.sim.keyed_watch import KeyedWatch
 from tests.sim.log_owner import TOPIC, LedgerUser
 from tests.sim.loop import SimLoop
 from tests.sim.mortal_worker import Losses, MortalWorker
+from tests.sim.objects.plan import draw_offloading
+from tests.sim.objects.watch import OffloadWatch
 from tests.sim.processes import Process
 from tests.sim.schedule_operator import Operator
 from tests.sim.schedule_watch import ScheduleWatch
@@ -102,6 +104,9 @@ class ClusterWorld(World):
         self, config: Config, keep_trace: bool = False, shared: tuple[SimLoop, Trace] | None = None
     ) -> None:
         super().__init__(config, keep_trace, shared)
+        if plan := draw_offloading(config.seed):
+            self.offloads = OffloadWatch(self, plan)
+            config.max_ledger_entries = min(config.max_ledger_entries, plan.max_ledger_entries)
         quorums = config.quorums
         self.policies = TopicPolicies(
             ensemble_size=quorums.ensemble_size,
@@ -110,6 +115,7 @@ class ClusterWorld(World):
             retention_minutes=-1 if config.keep_log else 0,
             max_ledger_entries=config.max_ledger_entries,
             consumer_return_ms=RETURN_MS,
+            **(plan.policies if plan else {}),
         )
         self.losses = Losses()
         self.failed_once: set[tuple[str, int]] = set()

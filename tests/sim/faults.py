@@ -16,6 +16,7 @@ from metadata.ledgers import LedgerState
 from tests.sim.config import PlannedFault
 from tests.sim.disk_faults import DiskFaults, Undo, nothing
 from tests.sim.metadata_faults import MetadataFaults
+from tests.sim.objects.faults import ObjectFaults
 from tests.sim.store import STORE_HOST
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ P = TypeVar("P", bound="Process")
 FAULTS_MIN = 3
 
 
-class FaultInjector(DiskFaults, MetadataFaults):
+class FaultInjector(DiskFaults, MetadataFaults, ObjectFaults):
     """Runs a plan of faults. `counts` holds those that really were injected."""
 
     def __init__(self, world: World, chance: random.Random) -> None:
@@ -38,7 +39,7 @@ class FaultInjector(DiskFaults, MetadataFaults):
         self._rotting = chance.randrange(world.config.bookie_count)
 
     def schedule(self, plan: list[PlannedFault]) -> None:
-        for fault in plan:
+        for fault in [*plan, *self._planned_for_objects()]:
             self._world.loop.after(fault.at_s, self._begin, fault)
 
     async def complete(self) -> None:

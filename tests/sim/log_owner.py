@@ -85,6 +85,7 @@ class LedgerUser(Process):
             clock=self.clock,
             policy=LogPolicy(config.quorums, max_ledger_entries=config.max_ledger_entries),
             on_fenced=lambda error: on_fenced.set(),
+            offloading=self.world.offloads and self.world.offloads.offloading_of(self),
         )
 
 

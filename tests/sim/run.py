@@ -20,6 +20,8 @@ import warnings
 from collections import Counter
 from collections.abc import Iterator
 
+from tests.sim.objects.plan import FIRST_SEED
+
 FORBIDDEN = ("uvloop", "grpc", "kazoo", "rocksdict", "aiohttp")
 WORKLOADS = (
     "log",
@@ -162,12 +164,14 @@ class Summary:
         self.rare_total: Counter[str] = Counter()
         self.faults: Counter[str] = Counter()
         self.workloads: Counter[str] = Counter()
+        self.may_offload = False
         self.steps = 0
         self.virtual_s = 0.0
 
     def add(self, outcome) -> None:  # type: ignore[no-untyped-def]
         self.seeds += 1
         self.workloads[outcome.workload] += 1
+        self.may_offload |= outcome.seed >= FIRST_SEED and outcome.workload != "log"
         self.acknowledged += outcome.acknowledged
         faults = sum(outcome.faults.values())
         problems = list(outcome.violations)
@@ -195,8 +199,10 @@ class Summary:
             )
 
     def print(self, elapsed_s: float) -> None:
-        from tests.sim.rare_states import REQUIRED
+        from tests.sim import rare_states
+        from tests.sim.objects import watch
 
+        required = rare_states.REQUIRED + (watch.REQUIRED if self.may_offload else ())
         least = f", at least {self.least_acknowledged} and {self.least_faults} faults a seed"
         print(
             f"\n{self.seeds} seeds ({_listed(self.workloads)}) in {elapsed_s:.1f} s "
@@ -207,10 +213,10 @@ class Summary:
         )
         print("faults: " + _listed(self.faults))
         print(f"{'rare state':45} {'seeds':>7} {'share':>7} {'times':>8}")
-        names = {*self.rare_total, *REQUIRED}
-        for name in sorted(names, key=lambda n: (n not in REQUIRED, n)):
+        names = {*self.rare_total, *required}
+        for name in sorted(names, key=lambda n: (n not in required, n)):
             share = self.rare_seeds[name] / max(1, self.seeds)
-            too_rare = name in REQUIRED and share < MIN_RARE_SHARE
+            too_rare = name in required and share < MIN_RARE_SHARE
             mark = "  TOO RARE" if too_rare else ""
             if too_rare and self.seeds >= MIN_SEEDS_FOR_RARITY_CHECK:
                 self.too_rare.append(name)

@@ -21,6 +21,7 @@ from tests.sim.faults import FaultInjector
 from tests.sim.history import History, Place
 from tests.sim.loop import SimLoop, SimulationError
 from tests.sim.network import Fabric
+from tests.sim.objects.watch import OffloadWatch
 from tests.sim.processes import BookieProcess, Process
 from tests.sim.rare_states import RareStates
 from tests.sim.repair_watch import RepairWatch
@@ -87,6 +88,7 @@ class World:
         self.injector = FaultInjector(self, random.Random(f"{seed}/faults"))
         self.violations: list[str] = []
         self.keys = ClusterKeys()
+        self.offloads: OffloadWatch | None = None
 
     # --- for the faults ---------------------------------------------------------------------
     def owner_process(self) -> Process | None:
@@ -140,13 +142,23 @@ class World:
         for process in self.bookies + self.brokers + self.clients:
             process.start()
         self.injector.schedule(self.config.faults)
+        if self.offloads is not None:
+            self.offloads.plan_long_outage()
         await asyncio.sleep(self.config.fault_phase_s)
         await self.injector.complete()
         self.heal()
+        if self.offloads is not None:
+            await self.offloads.end_long_outage()
         await self.within("the publish target is reached", LIVENESS_LIMIT_S, self.target_reached)
         await self.drain()
+        await self.finish_offloading()
         self.trace.note("checks")
         await self.check()
+
+    async def finish_offloading(self) -> None:
+        """Wait until all that is due is offloaded, and no unneeded object is left."""
+        if self.offloads is not None:
+            await self.offloads.finished()
 
     async def prepare(self) -> None:
         """Set up the metadata before the first process starts."""

@@ -144,6 +144,7 @@ class ResizeWorld:
         for site in self._sites:
             violations += site._all_violations()
             faults += site.injector.counts
+            rare += site.rare.counts
         rare["resizes"] = self._sites[0].stored.current_layout.epoch
         return Outcome(
             self._seed,
@@ -183,6 +184,8 @@ class ResizeWorld:
         await self._until("all is processed", lambda: record.is_processed)
         await self._until("one partition is left", self._has_one_partition)
         self.is_over = True
+        for site in sites:
+            await site.finish_offloading()
 
     @property
     def has_subscribed(self) -> bool:

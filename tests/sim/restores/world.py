@@ -74,6 +74,8 @@ class RestoreWorld(ClusterWorld):
             await self._publish_some(lambda: self._kind != METADATA or self.injector.is_older(tree))
             self.is_restoring = True
             self._stop_servers()
+            if self.offloads is not None:
+                self.offloads.service.finish_late()  # a real restore takes longer than they do
             self.service.tree.set_back(tree)
             self.audit.set_back(self.service.tree)
             for bookie, snapshot, index in disks if self._kind != METADATA else ():

@@ -73,6 +73,7 @@ class Site(ClusterWorld):
         disks = [(one, one.machine.snapshot(), one.index.crash(0)) for one in self.bookies]
         audit = self.audit
         audited = dict(audit.ledgers), dict(audit.topics), set(audit.deleted)
+        restore_objects = self.offloads and self.offloads.snapshot()
         self.start()
 
         def restore() -> None:
@@ -81,6 +82,8 @@ class Site(ClusterWorld):
             for bookie, snapshot, index in disks:
                 bookie.set_back(snapshot, index)
             audit.ledgers, audit.topics, audit.deleted = audited
+            if restore_objects:
+                restore_objects()
             self.values.forget()  # ledger ids are used again
             self.start()
 
@@ -129,6 +132,8 @@ class SitesWorld:
     def run(self) -> Outcome:
         try:
             violations = self.loop.run_until_complete(self._phases())
+            for site in self._sites:
+                self.loop.run_until_complete(site.finish_offloading())
         except SimulationError as error:
             violations = [
                 f"I22 {error}",

@@ -1,0 +1,259 @@
+"""Checks the rules of offloading at each change of a topic or an object, and at the end."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from broker.service.broker import Broker
+from broker.topic.log.holes import LOST
+from broker.topic.topic import Topic
+from ledger.offload.cleaner import ObjectCleaner
+from ledger.offload.layout import Block, decode_index
+from ledger.offload.store import OffloadStore
+from ledger.offloaded_ledgers import Offloading
+from ledger.position import Position
+from magnetar.errors import MagnetarError
+from metadata import paths
+from metadata.offloads import decode_object_store
+from metadata.restorations import decode_restorations
+from metadata.topics import LedgerInfo, TopicRecord
+from tests.sim.loop import SimulationError
+from tests.sim.objects.plan import OffloadPlan
+from tests.sim.objects.store import DOWN, ObjectService, SimObjects
+from tests.sim.processes import Process
+
+if TYPE_CHECKING:
+    from tests.sim.cluster_world import ClusterWorld
+
+FINISH_S = 40.0
+READ_PAUSE_S = 0.25
+
+OFFLOADED = "ledger offloaded"
+FREED = "bookies freed of an offloaded ledger"
+UPLOADED_AGAIN = "object dropped by its second check"
+OFFLOADED_TRIMMED = "offloaded ledger trimmed"
+UPLOAD_DELETED = "unrecorded upload deleted"
+COLD_READ = "read from an object"
+COLD_READ_FAILED = "read from an object failed"
+LONG_OUTAGE = "all published while the object store is down"
+REQUIRED = (OFFLOADED, FREED, OFFLOADED_TRIMMED, UPLOAD_DELETED, COLD_READ, COLD_READ_FAILED)
+
+
+class OffloadWatch:
+    """The object store of one cluster, and the checks of what brokers do with it."""
+
+    def __init__(self, world: ClusterWorld, plan: OffloadPlan) -> None:
+        self._world = world
+        self.plan = plan
+        self._counts = world.rare.counts
+        chance = random.Random(f"{world.config.seed}/objects")
+        self.service = ObjectService(world.loop, chance, world.trace, self._counts)
+        self.service.delay_max_s = plan.delay_max_s
+        self.service.on_change = self._object_changed
+        world.audit.on_topic = self._topic_changed
+        self._ever_named: set[str] = set()
+        self._is_in_long_outage = False
+        self.on_named: Callable[[str], None] | None = None
+        """Called once, with the owner, when the next object is recorded."""
+
+    def connect(self, process: Process) -> SimObjects:
+        return SimObjects(self.service, process.host)
+
+    def offloading_of(self, process: Process) -> Offloading:
+        """Return what a process without a broker needs to read offloaded ledgers."""
+        store = OffloadStore(
+            self.connect(process), process.store, process.clock, process.chance(), self.plan.limits
+        )
+        return Offloading(store, ObjectCleaner(store, process.store, process.clock))
+
+    def snapshot(self) -> Callable[[], None]:
+        """Return a function that puts the present objects back."""
+        service = self.service
+        objects, damaged = dict(service.objects), set(service.damaged)
+
+        def restore() -> None:
+            service.late.clear()
+            service.objects, service.damaged = dict(objects), set(damaged)
+
+        return restore
+
+    # --- the state --------------------------------------------------------------------------
+    def _stored(self, path: str, decode: Callable):
+        node = self._world.service.tree.nodes.get(path)
+        return node and decode(node.value)
+
+    def _key(self, info: LedgerInfo) -> str:
+        folder = self._stored(paths.OBJECT_STORE, decode_object_store).folder
+        return f"{folder}/ledgers/{info.ledger_id}/{info.offload.name}"
+
+    def _topics(self) -> Iterator[TopicRecord]:
+        audit = self._world.audit
+        for name, topic in audit.topics.items():
+            if not topic.deleting and name not in audit.deleted_topics:
+                yield topic
+
+    def _named(self) -> dict[str, tuple[TopicRecord, LedgerInfo]]:
+        return {
+            self._key(info): (topic, info)
+            for topic in self._topics()
+            for info in topic.ledgers
+            if info.offload is not None
+        }
+
+    def _is_of_this_generation(self, key: str) -> bool:
+        restorations = self._stored(paths.RESTORATIONS, decode_restorations)
+        name = key.rpartition("/")[2].removeprefix("marker-")
+        return name.startswith(f"{restorations.end if restorations else 0:x}-")
+
+    def awaiting_second_check(self) -> list[str]:
+        """Return the keys of the objects that no broker has begun to check again."""
+        brokers = self._world.broker_processes
+        now_ms = max(max(one.clock.latest_ms, one.clock.wall_ms()) for one in brokers)
+        lag_ms = self.plan.policies["offload_deletion_lag_ms"]
+        loaded = (topic for one in brokers if one.broker for topic in one.broker.registry.all())
+        busy = {topic.name for topic in loaded if topic.offloader.is_running}
+        return [
+            key
+            for key, (topic, info) in self._named().items()
+            if info.on_bookies and now_ms < info.offload.offloaded_ms + lag_ms
+            if topic.name not in busy and self.service.is_whole(key)
+        ]
+
+    # --- at each change ---------------------------------------------------------------------
+    def _fail(self, text: str) -> None:
+        self._world.audit.violations.append(text)
+
+    def _topic_changed(self, before: TopicRecord, after: TopicRecord) -> None:
+        old = {info.ledger_id: info for info in before.ledgers if info.offload is not None}
+        for info in after.ledgers:
+            was = old.pop(info.ledger_id, None)
+            if (was and was.offload) != info.offload:
+                self._offload_changed(after, was, info)
+        self._counts[OFFLOADED_TRIMMED] += len(old)
+
+    def _offload_changed(self, topic: TopicRecord, was: LedgerInfo | None, now: LedgerInfo) -> None:
+        ledger = f"ledger {now.ledger_id} of {topic.name}"
+        if was is not None and not was.on_bookies:
+            self._fail(f"O2 {ledger} had only {was.offload}, and now has {now.offload}")
+        elif now.offload is None:
+            self._counts[UPLOADED_AGAIN] += 1
+        elif not self.service.is_whole(key := self._key(now)):
+            step = "O1 was recorded" if now.on_bookies else "O2 left the bookies"
+            self._fail(f"{step}, but its object is missing or damaged: {ledger}")
+        elif not now.on_bookies:
+            self._counts[FREED] += 1
+        else:
+            self._counts[OFFLOADED] += 1
+            self._ever_named.add(key)
+            self._check_content(key, now)
+            if self.on_named is not None:
+                strike, self.on_named = self.on_named, None
+                strike(topic.owner.broker_id)
+
+    def _check_content(self, key: str, info: LedgerInfo) -> None:
+        content = self.service.objects[key]
+        bodies = [
+            body
+            for block in decode_index(content).blocks
+            for body in Block(block, content[block.offset :][: block.size_bytes]).entries()
+        ]
+        if len(bodies) != info.entries:
+            self._fail(f"O1 {key} has {len(bodies)} of {info.entries} entries")
+        for entry_id, body in enumerate(bodies):
+            self._world.values.check(key, info.ledger_id, entry_id, body)
+
+    def _object_changed(self, key: str) -> None:
+        is_deleted = key not in self.service.objects
+        marker = self._stored(paths.OBJECT_STORE, decode_object_store)
+        if marker and is_deleted and key.endswith(f"/{marker.marker}"):
+            self._fail("O4 the marker was deleted")
+        if key not in self._ever_named:
+            self._counts[UPLOAD_DELETED] += is_deleted
+        elif key in self._named():
+            step = "O3 deleted" if is_deleted else "O1 written again"
+            self._fail(f"{step} while a topic's record names it: {key}")
+
+    # --- in each broker ---------------------------------------------------------------------
+    async def read_cold(self, broker: Broker, chance: random.Random) -> None:
+        """Keep reading offloaded ledgers, because most consumers of a world follow the tail."""
+        while not self._world.healed:
+            await asyncio.sleep(chance.uniform(0.0, 2 * READ_PAUSE_S))
+            cold = [
+                (topic, info)
+                for topic in broker.registry.all()
+                for info in topic.log.managed.record.ledgers
+                if not info.on_bookies
+            ]
+            reads = [
+                self._read(broker, topic, info, chance.randrange(info.entries))
+                for topic, info in chance.sample(cold, min(len(cold), 2))
+            ]
+            await asyncio.gather(*reads)
+
+    async def _read(self, broker: Broker, topic: Topic, info: LedgerInfo, entry_id: int) -> None:
+        try:
+            entries = await topic.log.managed.read(Position(info.ledger_id, entry_id), 4, 1_000)
+        except MagnetarError as error:
+            self._counts[COLD_READ_FAILED] += 1
+            if isinstance(error, LOST) and self._key(info) in self._named():
+                self._fail(f"O4 a ledger with a whole object is reported as lost: {error}")
+        else:
+            self._counts[COLD_READ] += 1
+            for one in entries:
+                at = one.position
+                self._world.values.check("a cold read", at.ledger_id, at.entry_id, one.body)
+        cache = broker.parts.offloading.store.cache
+        is_alone = len(cache._values) + len(cache._loads) == 1
+        if cache.size_bytes > self.plan.limits.cache_bytes and not is_alone:
+            self._fail(f"O5 the cache has {cache.size_bytes} bytes")
+
+    # --- the end ----------------------------------------------------------------------------
+    def plan_long_outage(self) -> None:
+        def begin() -> None:
+            self._is_in_long_outage = True
+            self.service.faults[DOWN] += 1
+
+        if self.plan.long_outage_s is not None:
+            self._world.loop.after(self.plan.long_outage_s, begin)
+
+    async def end_long_outage(self) -> None:
+        """Require that publishing needs no object store, and bring the store back."""
+        if self._is_in_long_outage:
+            what = "O1 publishing goes on while the object store is down"
+            await self._world.within(what, FINISH_S, self._world.enough_published)
+            self._counts[LONG_OUTAGE] += 1
+            self.service.faults[DOWN] -= 1
+
+    async def finished(self) -> None:
+        """Wait until all that is due is offloaded, and the store has no other objects."""
+        loop = self._world.loop
+        deadline_s = loop.time() + FINISH_S
+        self.service.finish_late()
+        while left := next(self._left(), None):
+            if loop.time() > deadline_s:
+                raise SimulationError(f"after {FINISH_S:g} s without faults: {left}")
+            await asyncio.sleep(0.1)
+
+    def _left(self) -> Iterator[str]:
+        policies = self._world.policies
+        for topic in self._topics():
+            size_bytes = 0
+            for info in reversed(topic.ledgers):
+                size_bytes += info.size_bytes
+                is_due = info.entries > 0 and size_bytes > policies.offload_threshold_bytes
+                if is_due and info.offload is None:
+                    yield f"O1 ledger {info.ledger_id} of {topic.name} is not offloaded"
+                if info.offload and info.on_bookies and policies.offload_deletion_lag_ms >= 0:
+                    yield f"O2 ledger {info.ledger_id} of {topic.name} stays on the bookies"
+                if not info.on_bookies and info.ledger_id in self._world.audit.ledgers:
+                    yield f"O2 ledger {info.ledger_id} of {topic.name} is not deleted"
+        if not (marker := self._stored(paths.OBJECT_STORE, decode_object_store)):
+            return
+        needed = {*self._named(), f"{marker.folder}/{marker.marker}"}
+        for key in self.service.objects:
+            is_own = key.startswith(marker.folder) and self._is_of_this_generation(key)
+            if is_own and key not in needed:
+                yield f"O3 {key} is left over"
