@@ -66,6 +66,7 @@ class BrokerRunner:
         if parts.offloading is not None:
             self.spawn(parts.offloading.cleaner.run(), "object cleaner")
             self.spawn(parts.offloading.cleaner.run_sweeps(self._has_lowest_id), "object sweep")
+            self.spawn(parts.offloading.store.run_probes(), "missing objects")
         if sharing is not None:
             self.spawn(sharing.run(self._has_lowest_id), "sharing")
         if context.access.on:

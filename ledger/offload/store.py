@@ -1,6 +1,6 @@
 """The cluster's part of an object store.
 
-    CLUSTER_ID/marker-RANDOM                       identifies the store (O4)
+    CLUSTER_ID/marker-GENERATION-RANDOM            identifies the store (O4)
     CLUSTER_ID/ledgers/LEDGER/GENERATION-RANDOM    one upload of a ledger
 
 Each upload has a new key, so a late upload of a former owner replaces nothing. The generation
@@ -29,9 +29,13 @@ from metadata.cluster import read_cluster
 from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
+from metadata.topics import NO_LEDGER_ID
 
 MAX_MISSING: Final = 10_000
 """The number of missing objects that are remembered. Others are reported as unavailable."""
+PROBES: Final = 4
+"""How often a missing object is requested again before it counts as lost."""
+_MARKER: Final = "marker-"
 _MARKER_CONTENT: Final = b"This object identifies the store of a Magnetar cluster. Keep it.\n"
 
 
@@ -96,6 +100,9 @@ class OffloadStore:
         if await self._repository.read() is None:
             await self._create_marker()
         await self.check_marker()
+        return await self._random_name()
+
+    async def _random_name(self) -> str:
         return f"{await self.generation()}-{self._random.getrandbits(64):016x}"
 
     async def generation(self) -> str:
@@ -119,9 +126,13 @@ class OffloadStore:
         return True
 
     async def list(self, ledger_id: LedgerId | None = None) -> AsyncIterator[Upload]:
-        """Yield the uploads of one ledger, or of all."""
+        """Yield the uploads of one ledger, or of all.
+
+        All uploads include the markers that were never recorded, with `NO_LEDGER_ID`.
+        """
         folder = await self._ledgers_folder()
-        listing = self.objects.list(folder if ledger_id is None else f"{folder}/{ledger_id}")
+        record = await self._repository.read() if ledger_id is None else None
+        listing = self.objects.list(self._folder if ledger_id is None else f"{folder}/{ledger_id}")
         while True:
             async with within(self.limits.timeout_s, self.objects):
                 found = await anext(listing, None)
@@ -130,6 +141,9 @@ class OffloadStore:
             number, _, name = found.key.removeprefix(f"{folder}/").partition("/")
             if number.isdecimal() and name:
                 yield Upload(LedgerId(int(number)), name, found.key, found.size_bytes)
+            name = found.key.removeprefix(f"{self._folder}/")
+            if record is not None and name.startswith(_MARKER) and name != record.marker:
+                yield Upload(NO_LEDGER_ID, name.removeprefix(_MARKER), found.key, found.size_bytes)
 
     async def is_lost(self, key: str) -> bool:
         """Return whether an object that was just not found is certainly lost (O4).
@@ -148,6 +162,25 @@ class OffloadStore:
         """Note that an object was read."""
         self._missing_since_s.pop(key, None)
 
+    async def run_probes(self) -> None:
+        """Call `probe_missing` periodically, until cancelled."""
+        while True:
+            await self._clock.sleep(max(self.limits.missing_object_s / PROBES, 1.0))
+            await self.probe_missing()
+
+    async def probe_missing(self) -> None:
+        """Request the missing objects again, so that two brief absences add up to no loss (O4)."""
+        lost_s = self._clock.monotonic_s() - self.limits.missing_object_s
+        for key in [key for key, since_s in self._missing_since_s.items() if since_s > lost_s]:
+            try:
+                async with within(self.limits.timeout_s, self.objects):
+                    await self.objects.get(key, 0, 1)
+            except ObjectNotFound:
+                continue
+            except ObjectStoreError:
+                pass  # the store may be restarting, so the time begins again
+            self.found(key)
+
     async def _ledgers_folder(self) -> str:
         if not self._folder:
             record = await self._repository.read()
@@ -156,7 +189,7 @@ class OffloadStore:
 
     async def _new_record(self) -> ObjectStoreRecord:
         folder = (await read_cluster(self._metadata)).cluster_id
-        return ObjectStoreRecord(folder, f"marker-{self._random.getrandbits(64):016x}")
+        return ObjectStoreRecord(folder, _MARKER + await self._random_name())
 
     async def _create_marker(self) -> None:
         """The name is random, so of two brokers with different stores only one has the marker."""

@@ -9,6 +9,7 @@ import pytest
 from broker.api.requests import InitialPosition
 from ledger.position import BEFORE_FIRST
 from magnetar.errors import EntryUnknown, LedgerNotFound, NotSupported
+from magnetar.runtime.object_store import ObjectStoreError
 from metadata import paths
 from metadata.restorations import Restorations
 from tenants.policies import TopicPolicies
@@ -187,6 +188,37 @@ async def test_only_a_missing_object_beside_the_marker_is_a_loss(made):
     with pytest.raises(LedgerNotFound, match="put the object back"):
         await read()
     store.objects.update(objects)
+    await read_all(node)
+
+
+async def test_two_brief_absences_of_an_object_are_no_loss(made):
+    node = await with_store(made, missing_object_s=60)
+    store, topic = made.object_store, await offloaded(await filled(node))
+    key = store.ledgers[0]
+
+    for _ in range(2):
+        content = store.objects.pop(key)
+        with pytest.raises(EntryUnknown):
+            await topic.log.read(BEFORE_FIRST, 1, 1)
+        store.objects[key] = content
+        await node.broker.parts.offloading.store.probe_missing()
+        node.clock.ahead_s += 60
+
+
+async def test_the_sweep_deletes_a_marker_whose_put_was_reported_as_failed(made):
+    node = await with_store(made)
+    store = made.object_store
+
+    def lose_response(key, content):
+        store.objects[key], store.on_put = content, lambda key, content: content
+        raise ObjectStoreError("the response was lost")
+
+    store.on_put = lose_response
+    await offloaded(await filled(node))
+    assert len(store.objects) - len(store.ledgers) == 2
+
+    assert await node.broker.parts.offloading.cleaner.sweep()
+    assert len(store.objects) - len(store.ledgers) == 1
     await read_all(node)
 
 
