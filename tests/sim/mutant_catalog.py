@@ -7,7 +7,9 @@ or duplicated data.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+from tests.sim.objects.plan import FIRST_SEED
 
 
 @dataclass(frozen=True)
@@ -27,10 +29,16 @@ class Mutant:
     defect: str
     changes: tuple[Change, ...]
     workload: str = ""
+    min_seed: int = 0
+    """The search skips lower seeds, which do not use the feature."""
 
 
 def _mutant(name: str, defect: str, *changes: tuple[str, str, str], workload: str = "") -> Mutant:
     return Mutant(name, defect, tuple(Change(*change) for change in changes), workload)
+
+
+def _offloading(name: str, defect: str, *changes: tuple[str, str, str]) -> Mutant:
+    return replace(_mutant(name, defect, *changes, workload="cluster"), min_seed=FIRST_SEED)
 
 
 CATALOG: tuple[Mutant, ...] = (
@@ -394,10 +402,11 @@ CATALOG: tuple[Mutant, ...] = (
         "M6: ledgers are deleted before the record stops naming them",
         (
             "ledger/managed_log.py",
-            "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
-            "        without_consumed(self.record)\n        for ledger_id in [*gone]:\n"
-            "            await self._ledgers.delete(ledger_id)\n"
-            "        await self.update_record(without_consumed)\n        for ledger_id in gone:\n",
+            "        await self.update_record(without_consumed)\n",
+            "        without_consumed(self.record)\n"
+            "        for info in [*gone]:\n"
+            "            await self._ledgers.delete(info.ledger_id)\n"
+            "        await self.update_record(without_consumed)\n",
         ),
         workload="cluster",
     ),
@@ -1996,5 +2005,109 @@ CATALOG: tuple[Mutant, ...] = (
             "pass",
         ),
         workload="restores",
+    ),
+    _offloading(
+        "offload_not_read_back",
+        "O1: an upload is recorded without being read back",
+        (
+            "ledger/offload/transfer.py",
+            "if await self.verify(written.object_bytes, pace) != written:",
+            "if False:",
+        ),
+    ),
+    _offloading(
+        "offload_key_reused",
+        "O1: all uploads of a ledger have the same key",
+        ("ledger/offload/store.py", "return await self._random_name()", 'return "0-1"'),
+    ),
+    _offloading(
+        "offload_before_checkpoint",
+        "O1: a topic cannot be loaded while the store is down",
+        ("broker/topic/retention/offloader.py", "await host.write_checkpoint()", "pass"),
+    ),
+    _offloading(
+        "offload_freed_without_second_check",
+        "O2: the bookies' copy goes although the object was damaged during the delay",
+        ("broker/topic/retention/offloader.py", "await steps.verify(info)", "pass"),
+    ),
+    _offloading(
+        "offload_deleted_after_unknown_outcome",
+        "O3: an upload is deleted although the write that names it may have been applied",
+        (
+            "ledger/offloaded_ledgers.py",
+            "info))\n\n        await self._update(changed)\n",
+            "info))\n\n"
+            "        try:\n"
+            "            await self._update(changed)\n"
+            "        except BaseException:\n"
+            "            self._cleaner.removed([ledger_id])\n"
+            "            raise\n",
+        ),
+    ),
+    _offloading(
+        "offload_deleted_before_trim",
+        "O3: objects are deleted before the write that removes their ledgers is confirmed",
+        (
+            "ledger/managed_log.py",
+            "                gone.append(info)\n",
+            "                gone.append(info)\n"
+            "                if self._offloading is not None:\n"
+            "                    self._offloading.cleaner.removed([info.ledger_id])\n",
+        ),
+    ),
+    _offloading(
+        "offload_sweep_reads_topics_first",
+        "O3: the sweep deletes what was uploaded after it read the topics",
+        (
+            "ledger/offload/cleaner.py",
+            "        uploads: defaultdict[",
+            "        topics = [one async for one in all_topics(self._metadata)]\n"
+            "        uploads: defaultdict[",
+        ),
+        (
+            "ledger/offload/cleaner.py",
+            "async for topic in all_topics(self._metadata):",
+            "for topic in topics:",
+        ),
+    ),
+    _offloading(
+        "offload_sweep_deletes_running_upload",
+        "O3: the sweep does not spare the uploads of a ledger that has no object yet",
+        (
+            "ledger/offload/cleaner.py",
+            "                if info.offload is not None:\n",
+            "                if info.offload is None:\n"
+            "                    found += of_ledger\n"
+            "                else:\n",
+        ),
+    ),
+    _offloading(
+        "offload_never_swept",
+        "O3: late uploads, and those of a broker that died, stay in the store",
+        ("ledger/offload/cleaner.py", "not is_chosen() or await self.sweep()", "True"),
+    ),
+    _offloading(
+        "offload_checksum_ignored",
+        "O4: the checksum of a block is not checked",
+        ("ledger/offload/layout.py", " or crc32c(data) != info.checksum", ""),
+    ),
+    _offloading(
+        "offload_failure_is_a_loss",
+        "O4: a failed request is reported as a lost ledger",
+        ("ledger/offload/reader.py", 'EntryUnknown(f"cannot read', 'LedgerNotFound(f"cannot read'),
+    ),
+    _offloading(
+        "offload_first_absence_is_a_loss",
+        "O4: an object that is missing for a moment is reported as lost",
+        ("ledger/offload/store.py", "now_s - since_s >= self.limits.missing_object_s", "True"),
+    ),
+    _offloading(
+        "offload_cache_evicts_nothing",
+        "O5: the cache exceeds its budget",
+        (
+            "ledger/offload/cache.py",
+            "while self._values and self.size_bytes > self._max_bytes:",
+            "while False:",
+        ),
     ),
 )

@@ -147,7 +147,7 @@ def main() -> int:
             verdict = try_mutant(mutant, 1, known[mutant.name], options.keep)
             if verdict.seed is not None:
                 return verdict
-        return try_mutant(mutant, options.seeds, options.seed, options.keep)
+        return try_mutant(mutant, options.seeds, max(options.seed, mutant.min_seed), options.keep)
 
     with ThreadPoolExecutor(options.jobs) as pool:
         for done in as_completed([pool.submit(search, mutant) for mutant in chosen]):
