@@ -35,6 +35,7 @@ MAX_MISSING: Final = 10_000
 """The number of missing objects that are remembered. Others are reported as unavailable."""
 PROBES: Final = 4
 """How often a missing object is requested again before it counts as lost."""
+_LEDGERS: Final = "ledgers"
 _MARKER: Final = "marker-"
 _MARKER_CONTENT: Final = b"This object identifies the store of a Magnetar cluster. Keep it.\n"
 
@@ -185,7 +186,7 @@ class OffloadStore:
         if not self._folder:
             record = await self._repository.read()
             self._folder = record.folder if record else (await self._new_record()).folder
-        return f"{self._folder}/ledgers"
+        return f"{self._folder}/{_LEDGERS}"
 
     async def _new_record(self) -> ObjectStoreRecord:
         folder = (await read_cluster(self._metadata)).cluster_id
