@@ -44,7 +44,7 @@ from broker.topic.replication.sdk_dialer import SdkDialer
 from ledger.bookie_client import FramedBookieClient
 from ledger.driver import LedgerStore
 from magnetar.authentication import Authentication
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.links.connection import Connections, ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
@@ -52,10 +52,12 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
 from magnetar.runtime.object_store import ObjectStore
 from magnetar.runtime.tls import Tls, TlsSettings
+from metadata.backups import unfinished_restore
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.brokers import AMQP, GRPC, GRPC_TLS, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ, listener_key
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
+from metadata.pausable import PausableStore
 from metadata.store import MetadataStore
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
@@ -99,7 +101,7 @@ class BrokerNode:
         self._backup_store = backup_store or object_store
         self.settings = settings
         self.keys = ClusterKeys()
-        self._store = store
+        self._store = store = PausableStore(store)
         self._network = network
         self._clock = clock
         self._random = random
@@ -201,6 +203,11 @@ class BrokerNode:
         MetadataError.
         """
         cluster = await read_cluster(self._store)
+        if (backup_id := await unfinished_restore(self._store)) is not None:
+            raise ResourceInUse(
+                f"the restore of backup {backup_id} is unfinished; wait for `magnetar restore`, or"
+                " run it again"
+            )
         self.keys.update(cluster)
         self._access = access_control(
             self.settings.access, self._store, self.keys, self.settings.broker_id, self._clock

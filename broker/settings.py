@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from ledger.backup.limits import BackupLimits
 from ledger.limits import BookieClientLimits, LedgerLimits
 from ledger.offload.limits import OffloadLimits
 from magnetar.enums import AccessControlMode
@@ -1213,3 +1214,4 @@ class BrokerSettings:
     mqtt: MqttLimits = group(MqttLimits, "mqtt")
     rocketmq: RocketMqLimits = group(RocketMqLimits, "rocketmq")
     offload: OffloadLimits = group(OffloadLimits, "offload")
+    backup: BackupLimits = group(BackupLimits, "backup")

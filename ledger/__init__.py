@@ -22,6 +22,7 @@ The asyncio layer that runs them:
 - ``writer_handle``, ``recovery_attempt``, ``range_reader``: run the state machines
 - ``ledger_record``: reads and writes ledger metadata, with retries
 - ``fresh_id``: allocates ledger ids
+- ``open_writers``: pauses the confirmations of all writers, for a backup
 - ``health``: quarantines failed bookies
 - ``overload``: retries adds to overloaded bookies
 - ``limits``: settings
@@ -49,5 +50,6 @@ The logs of a topic:
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
 - ``warm_start``: prepares a broker to take over a topic quickly
 
-The subpackage ``repair`` re-replicates ledgers, and ``offload`` stores them as objects.
+The subpackage ``repair`` re-replicates ledgers, ``offload`` stores them as objects, and ``backup``
+copies a whole cluster.
 """

@@ -16,6 +16,7 @@ from ledger.fresh_id import FreshIds, ReservedId
 from ledger.health import BookieHealth
 from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
+from ledger.open_writers import OpenWriters
 from ledger.placement import Placement
 from ledger.quorum import Quorums
 from ledger.range_reader import RangeReader
@@ -35,6 +36,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from metadata.backups import DeferredLedgers, is_backup_running
 from metadata.bookie_marks import BookieMarks
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.ledgers import (
@@ -147,6 +149,8 @@ class LedgerStore:
         self.fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
+        self._deferred = DeferredLedgers(ledgers.store)
+        self.writers = OpenWriters()
         self.broker_level: Callable[[], int] = lambda: LEVEL
         """Returns the newest format version that all brokers can read."""
         self._steady_level = SteadyLevel(clock)
@@ -194,6 +198,7 @@ class LedgerStore:
             self.bookies,
             self.clock,
             self.limits,
+            self.writers,
             allows_groups=self.level >= ENTRY_GROUPS,
         )
 
@@ -387,7 +392,24 @@ class LedgerStore:
         return tuple(sorted(to_search))
 
     async def delete(self, ledger_id: LedgerId) -> None:
-        """Delete the ledger if it exists. Its bookies free the space later."""
+        """Delete the ledger if it exists, or during a backup, list it for `delete_deferred` (B2).
+
+        Its bookies free the space later.
+        """
+        if await is_backup_running(self._records.repository.store):
+            await self._deferred.add(ledger_id)
+        else:
+            await self._delete(ledger_id)
+
+    async def delete_deferred(self) -> None:
+        """Delete the ledgers that have waited for a backup, unless one is running."""
+        async for ledger_id in self._deferred.list():
+            if await is_backup_running(self._records.repository.store):
+                return
+            await self._delete(ledger_id)
+            await self._deferred.remove(ledger_id)
+
+    async def _delete(self, ledger_id: LedgerId) -> None:
         if (await self._restorations.read()).may_lack(ledger_id):
             await self._unclaimed.give_up(ledger_id)  # or bookies would keep it as unclaimed
         await self._records.repository.delete(ledger_id)

@@ -18,6 +18,7 @@ from ledger.bookie_client import BookieClient
 from ledger.health import BookieHealth
 from ledger.ledger_record import Conflict, LedgerRecords
 from ledger.limits import LedgerLimits
+from ledger.open_writers import OpenWriters
 from ledger.overload import NEVER_REFUSED, HeldAdd, Overload
 from ledger.placement import Candidate
 from ledger.range_reader import RangeReader
@@ -64,6 +65,7 @@ class LedgerWriterHandle:
         directory: BookieDirectory,
         clock: Clock,
         limits: LedgerLimits,
+        writers: OpenWriters,
         *,
         allows_groups: bool = False,
     ) -> None:
@@ -72,6 +74,8 @@ class LedgerWriterHandle:
         self._max_fragments = limits.max_fragments
         self._overload = Overload(clock, limits, self._send_held)
         self._core = core
+        self._writers = writers
+        writers.by_id[self.ledger_id] = self
         self._client = client
         self._records = records
         self._range_reader = range_reader
@@ -229,6 +233,9 @@ class LedgerWriterHandle:
     def _on_reply(
         self, target: Target, request: AddRequest, deadline_s: float, status: Status
     ) -> None:
+        if self._writers.is_paused:
+            self._writers.delay(partial(self._on_reply, target, request, deadline_s, status))
+            return
         if (
             status is Status.OVERLOADED
             and self._core.expects(target)
@@ -279,6 +286,7 @@ class LedgerWriterHandle:
 
     def _stop(self, error: LedgerError) -> None:
         self._stopped = error
+        self._writers.by_id.pop(self.ledger_id, None)
         for cancel in self._cancels:
             cancel()
         self._overload.cancel()
@@ -355,6 +363,7 @@ class LedgerWriterHandle:
         else:
             self._record_changed = False
             metadata, version = await self._records.read(self.ledger_id)
+        await self._writers.wait_for_resume()  # an ensemble change can confirm entries too
         if self._close_wanted:
             effects = core.begin_close(metadata, version)
         else:
@@ -362,6 +371,7 @@ class LedgerWriterHandle:
         write = self._execute(effects)
         while write is not None:
             outcome = await self._records.write(write.metadata, write.version)
+            await self._writers.wait_for_resume()
             if isinstance(outcome, Conflict):
                 effects = core.metadata_conflict(outcome.metadata, outcome.version)
             else:

@@ -1,20 +1,226 @@
-"""The node that exists while a backup runs, and keeps ledgers and objects from being deleted."""
+"""The records about backups: the running one, the last results, and the deletions that wait."""
 
 from __future__ import annotations
 
-from magnetar.errors import NotFound
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields, replace
+from enum import StrEnum
+from typing import Any, Final
+
+from magnetar.errors import (
+    AlreadyExists,
+    BadVersion,
+    ConnectionLoss,
+    NotFound,
+    ResourceInUse,
+    SessionExpired,
+)
+from magnetar.ids import LedgerId
 from metadata import paths
-from metadata.store import MetadataStore
+from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
+from metadata.records import RecordReader, encode_record
+from metadata.store import MetadataStore, child_names
+
+MAX_ERROR_CHARACTERS: Final = 2_000
+
+
+class BackupState(StrEnum):
+    """What a backup is doing, or how it ended."""
+
+    READING_METADATA = "reading_metadata"
+    COPYING = "copying"
+    DELETING_OLD = "deleting_old"
+    COMPLETE = "complete"
+    FAILED = "failed"
+
+    @property
+    def has_ended(self) -> bool:
+        return self in (BackupState.COMPLETE, BackupState.FAILED)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupProgress:
+    """The progress or the result of one backup.
+
+    `moment_ms` is the time that the backup stands for, once that is known. `uploaded_bytes` omits
+    what earlier backups had. A complete backup has an `error` if ledgers were lost in the cluster,
+    or if older backups could not be deleted. A running one has an error while it retries a step.
+    """
+
+    backup_id: str
+    broker_id: str
+    location: str
+    started_ms: int
+    state: BackupState = BackupState.READING_METADATA
+    moment_ms: int = 0
+    paused_ms: int = 0
+    ended_ms: int = 0
+    topics: int = 0
+    ledgers: int = 0
+    copied_ledgers: int = 0
+    lost_ledgers: int = 0
+    size_bytes: int = 0
+    uploaded_bytes: int = 0
+    deleted_backups: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupsRecord:
+    """The newest backup, and the newest one that is complete."""
+
+    latest: BackupProgress | None = None
+    complete: BackupProgress | None = None
+
+
+def encode_backups(record: BackupsRecord) -> bytes:
+    return encode_record(asdict(record))
+
+
+def decode_backups(value: bytes) -> BackupsRecord:
+    """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
+    reader = RecordReader("backups", value)
+    return BackupsRecord(_progress(reader.take("latest")), _progress(reader.take("complete")))
+
+
+def _progress(part: Any) -> BackupProgress | None:
+    if part is None:
+        return None
+    reader = RecordReader.nested("backup", part)
+    values: dict[str, Any] = {
+        one.name: reader.number(one.name, 0) if one.type == "int" else reader.text(one.name, "")
+        for one in fields(BackupProgress)
+    }
+    if values["state"] not in [*BackupState]:
+        raise reader.malformed("state")
+    return BackupProgress(**values | {"state": BackupState(values["state"])})
 
 
 async def is_backup_running(store: MetadataStore) -> bool:
-    """Return whether a backup may still read what a topic no longer lists.
+    """Return whether a backup may still read what a topic no longer lists (B2).
 
-    Call it after the write that removed the ledger from its topic, and in the same session. A
-    backup that starts later does not need the ledger.
+    Call it after the write that removed the ledger from its topic. A backup that starts later does
+    not need the ledger.
     """
+    return await _value(store, paths.RUNNING_BACKUP) is not None
+
+
+async def unfinished_restore(store: MetadataStore) -> str | None:
+    """Return the id of the backup whose restore has begun and not ended, or None."""
+    value = await _value(store, paths.UNFINISHED_RESTORE)
+    return None if value is None else RecordReader("restore", value).text("backup")
+
+
+async def _value(store: MetadataStore, path: str) -> bytes | None:
     try:
-        await store.get(paths.RUNNING_BACKUP)
+        return (await store.get(path)).value
     except NotFound:
-        return False
-    return True
+        return None
+
+
+class Backups:
+    """Stores the progress of backups, and lets one run at a time. Calls raise MetadataError."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def read(self) -> BackupsRecord:
+        """Return the record. A backup whose broker has lost its session counts as failed."""
+        record = await self._read()
+        if (latest := record.latest) is None or latest.state.has_ended:
+            return record
+        if await _value(self._store, paths.RUNNING_BACKUP) == _lock_value(latest.backup_id):
+            return record
+        record = await self._read()  # it may have ended meanwhile
+        if (now := record.latest) and now.backup_id == latest.backup_id and not now.state.has_ended:
+            error = f"broker {now.broker_id} stopped or lost its session; start the backup again"
+            return replace(record, latest=replace(now, state=BackupState.FAILED, error=error))
+        return record
+
+    async def write(self, progress: BackupProgress) -> None:
+        """Store the progress, unless a later backup has begun."""
+        progress = replace(progress, error=progress.error[:MAX_ERROR_CHARACTERS])
+        for _ in range(MAX_ATTEMPTS):
+            with suppress(AlreadyExists, BadVersion):
+                return await self._write(progress)
+        raise ConnectionLoss("cannot store the backup's progress: another broker writes it too")
+
+    async def _write(self, progress: BackupProgress) -> None:
+        try:
+            found = await self._store.get(paths.BACKUPS)
+        except NotFound:
+            found = None
+        old = BackupsRecord() if found is None else decode_backups(found.value)
+        if old.latest is not None and old.latest.backup_id != progress.backup_id:
+            await self.confirm_lock(progress.backup_id)
+        complete = progress if progress.state is BackupState.COMPLETE else old.complete
+        value = encode_backups(BackupsRecord(progress, complete))
+        if found is None:
+            await create_settled(self._store, paths.BACKUPS, value)
+        else:
+            await put_settled(self._store, paths.BACKUPS, value, found.version)
+
+    async def _read(self) -> BackupsRecord:
+        value = await _value(self._store, paths.BACKUPS)
+        return BackupsRecord() if value is None else decode_backups(value)
+
+    async def lock(self, backup_id: str) -> None:
+        """Keep other backups from starting, and ledgers and objects from being deleted.
+
+        The lock ends with the session. Raises ResourceInUse. Call `unlock` after any error too.
+        """
+        try:
+            await self._store.create(paths.RUNNING_BACKUP, _lock_value(backup_id), ephemeral=True)
+        except AlreadyExists:
+            raise ResourceInUse("another backup is running; wait until it has ended") from None
+
+    async def confirm_lock(self, backup_id: str) -> None:
+        """Raise SessionExpired unless this backup has had the lock all the time.
+
+        This is a write, so the session's later reads are not stale.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            try:
+                found = await self._store.get(paths.RUNNING_BACKUP)
+                if found.value != _lock_value(backup_id):
+                    break
+                await self._store.put(paths.RUNNING_BACKUP, found.value, found.version)
+            except BadVersion:
+                continue  # another task of this backup
+            except NotFound:
+                break
+            return
+        else:
+            raise ConnectionLoss("cannot confirm the backup's lock: too many concurrent writers")
+        raise SessionExpired("the broker lost its metadata session; start the backup again")
+
+    async def unlock(self, backup_id: str) -> None:
+        """Release the lock if this backup has it."""
+        if await _value(self._store, paths.RUNNING_BACKUP) == _lock_value(backup_id):
+            with suppress(NotFound):
+                await delete_settled(self._store, paths.RUNNING_BACKUP)
+
+
+def _lock_value(backup_id: str) -> bytes:
+    return encode_record({"backup": backup_id})
+
+
+class DeferredLedgers:
+    """The ledgers whose deletion waits for the end of a backup. Calls raise MetadataError."""
+
+    def __init__(self, store: MetadataStore) -> None:
+        self._store = store
+
+    async def add(self, ledger_id: LedgerId) -> None:
+        with suppress(AlreadyExists):
+            await create_settled(self._store, paths.deferred_ledger(ledger_id), b"")
+
+    async def remove(self, ledger_id: LedgerId) -> None:
+        with suppress(NotFound):
+            await delete_settled(self._store, paths.deferred_ledger(ledger_id))
+
+    async def list(self) -> AsyncIterator[LedgerId]:
+        for bucket in await child_names(self._store, paths.DEFERRED_LEDGERS):
+            for name in await child_names(self._store, f"{paths.DEFERRED_LEDGERS}/{bucket}"):
+                yield LedgerId(int(name))

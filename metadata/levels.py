@@ -133,6 +133,8 @@ GROUP_POLICIES: Final = 13
 """The format version from which policies choose the order and the start of RocketMQ's groups."""
 OFFLOAD: Final = 13
 """The format version from which the ledgers of topics can be in an object store."""
+BACKUPS: Final = 13
+"""The format version from which brokers take part in backups."""
 LEVEL: Final = 13
 """The newest format version that this release can read."""
 

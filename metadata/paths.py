@@ -33,8 +33,11 @@
     /ledgers/next                               the next free ledger id
     /ledgers/restored                           when the metadata was restored from a backup
     /ledgers/unclaimed/LEDGER                   a ledger whose record was lost in that restore
+    /ledgers/deferred/BB/LEDGER                 a ledger whose deletion waits for a backup
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
     /object-store                               the cluster's folder and marker in its object store
+    /backups                                    the progress and the results of the last backups
+    /unfinished-restore                         the backup that is being restored
     /running-backup             (ephemeral)     the backup that is being made
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
@@ -65,6 +68,8 @@ CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
 HELD_LEVEL: Final = "/held-level"
 OBJECT_STORE: Final = "/object-store"
+BACKUPS: Final = "/backups"
+UNFINISHED_RESTORE: Final = "/unfinished-restore"
 RUNNING_BACKUP: Final = "/running-backup"
 PEERS: Final = "/peers"
 TENANT_USERS: Final = "/users/tenants"
@@ -80,6 +85,7 @@ SPILLED: Final = "/spilled"
 NEXT_LEDGER: Final = "/ledgers/next"
 RESTORATIONS: Final = "/ledgers/restored"
 UNCLAIMED_LEDGERS: Final = "/ledgers/unclaimed"
+DEFERRED_LEDGERS: Final = "/ledgers/deferred"
 LEDGERS: Final = "/ledgers/by-id"
 BOOKIES: Final = "/bookies/registered"
 BOOKIE_COOKIES: Final = "/bookies/cookies"
@@ -90,6 +96,14 @@ REPLICATION_LAG: Final = "/replication"
 TENANT_USAGE: Final = "/tenant-usage"
 
 _LEAVES: Final = ((f"{TOPICS}/", 5), ("/policies/topics/", 6), (f"{LEDGERS}/", 5))
+_NOT_BACKED_UP: Final = frozenset(
+    path.split("/")[1]
+    for path in (
+        *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, OBJECT_STORE, ZOOKEEPER_OWN),
+        *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE),
+        *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE),
+    )
+)
 PERSISTENT: Final = "persistent://"
 _SAFE: Final = "~:@!$&'()*+,;="
 
@@ -285,6 +299,15 @@ def topic_policies_of(tenant_name: str, namespace_name: str) -> str:
 def topic_policies(name: str) -> str:
     """Return the path of a topic's own policies. Raises InvalidTopicName."""
     return f"/policies/topics/{_topic_part(name)}"
+
+
+def is_backed_up(path: str) -> bool:
+    """Return whether a backup has the node. It omits those about servers, disks and stores."""
+    return path.lstrip("/").partition("/")[0] not in _NOT_BACKED_UP
+
+
+def deferred_ledger(ledger_id: LedgerId) -> str:
+    return f"{DEFERRED_LEDGERS}/{ledger_id & 0xFF:02x}/{ledger_id}"
 
 
 def is_leaf(path: str) -> bool:

@@ -18,13 +18,14 @@ from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerSettings
 from broker.topic.forwarding.port import Forwarder, NoForwarder
 from broker.topic.replication.link import Dialer, NoDialer
+from ledger.backup.cut import SendCut
 from ledger.driver import LedgerStore
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from magnetar.runtime.object_store import ObjectStore
 from metadata.brokers import BrokerRegistration
-from metadata.store import MetadataStore
+from metadata.pausable import PausableStore
 from tenants.resolver import PolicyResolver
 
 
@@ -45,7 +46,7 @@ class BrokerContext:
     """
 
     settings: BrokerSettings
-    store: MetadataStore
+    store: PausableStore
     ledgers: LedgerStore
     resolver: PolicyResolver
     peers: PeerDirectory
@@ -65,6 +66,7 @@ class BrokerContext:
     send_offsets: SendOffsets = _cannot_send
     send_position: SendPosition = _cannot_send
     send_step: SendStep = _cannot_send
+    send_cut: SendCut = _cannot_send
     open_link: OpenLink = _cannot_link
     dialer: Dialer = field(default_factory=NoDialer)
     """Opens replication links to other clusters."""

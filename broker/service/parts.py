@@ -85,12 +85,15 @@ from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
 from broker.topic.topic import Topic
+from ledger.backup.participant import CutParticipant, CutRequest, CutResponse
+from ledger.backup.runner import BackupContext, BackupRunner
 from ledger.offload.cleaner import ObjectCleaner
 from ledger.offload.store import OffloadStore
 from ledger.offloaded_ledgers import Offloading
 from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
+from metadata.brokers import BrokerRegistration
 from metadata.deletion_marks import DeletionMarks
 from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
@@ -116,6 +119,7 @@ class BrokerParts:
         self._build_scanners(context)
         self._build_topic_management(context)
         self._build_features(context)
+        self._build_backups(context)
         self._build_monitoring(context)
 
     def _build_metadata_views(self, context: BrokerContext) -> None:
@@ -440,6 +444,25 @@ class BrokerParts:
         self.mqtt_requests = MqttRequests(requests, self.links, self.link_server)
         self.membership.on_draining = self.mqtt_requests.draining
 
+    def _build_backups(self, context: BrokerContext) -> None:
+        self.cut_participant = CutParticipant(context.store, context.ledgers.writers)
+        self.backups = BackupRunner(
+            BackupContext(
+                broker_id=context.settings.broker_id,
+                objects=context.backup_store or context.object_store,
+                metadata=context.store,
+                ledgers=context.ledgers,
+                offload=None if self.offloading is None else self.offloading.store,
+                directory=self.directory,
+                send_cut=self._send_cut,
+                level=self._common_level,
+                clock=context.clock,
+                random=context.random,
+                limits=context.settings.backup,
+                transfers=context.settings.offload,
+            )
+        )
+
     def _build_monitoring(self, context: BrokerContext) -> None:
         store, clock, settings = context.store, context.clock, context.settings
         rate = settings.limits.administration.inventory_reads_per_second
@@ -481,6 +504,11 @@ class BrokerParts:
         if not address:
             return self.link_server.accept_own(respond)
         return self._context.open_link(address, respond, on_broken)
+
+    async def _send_cut(self, broker: BrokerRegistration, request: CutRequest) -> CutResponse:
+        if broker.broker_id == self._context.settings.broker_id:
+            return await self.cut_participant.handle(request)
+        return await self._context.send_cut(broker, request)
 
     def _topic_closed(self, topic: Topic) -> None:
         self.registry.remove(topic)

@@ -63,6 +63,7 @@ class BrokerRunner:
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
         self.spawn(parts.spill_store.run(), "spilled ledgers")
         self.spawn(parts.offset_mirror.run(), "offset mirror")
+        self.spawn(parts.backups.run_deferred(self._has_lowest_id), "deferred deletions")
         if parts.offloading is not None:
             self.spawn(parts.offloading.cleaner.run(), "object cleaner")
             self.spawn(parts.offloading.cleaner.run_sweeps(self._has_lowest_id), "object sweep")
@@ -149,6 +150,7 @@ class BrokerRunner:
         self._parts.leaders.stop()
         self._parts.share_requests.stop()
         self._parts.router.close()
+        self._parts.cut_participant.close()
         if self._parts.offloading is not None:
             self._parts.offloading.store.cache.close()
         for link in [*self._parts.mqtt_requests.links.values()]:
@@ -157,7 +159,13 @@ class BrokerRunner:
     def _running_tasks(self) -> list[asyncio.Task[None]]:
         parts = self._parts
         joining = [] if parts.membership.task is None else [parts.membership.task]
-        return [*self._tasks, *parts.maintenance.tasks, *parts.balancer.tasks, *joining]
+        return [
+            *self._tasks,
+            *parts.maintenance.tasks,
+            *parts.balancer.tasks,
+            *parts.backups.tasks,
+            *joining,
+        ]
 
     def _has_lowest_id(self) -> bool:
         own_id = self._context.settings.broker_id

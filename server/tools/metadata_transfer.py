@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
+from magnetar.concurrency.together import for_each
 from magnetar.errors import AlreadyExists, InvalidArgument, ResourceInUse
 from magnetar.runtime.clock import Clock
 from metadata import paths
@@ -89,7 +89,7 @@ async def import_nodes(store: MetadataStore, nodes: Nodes) -> None:
         return path == paths.CLUSTER, path.count("/")
 
     for _, some in groupby(sorted(nodes.keys() - present.keys(), key=stage), stage):
-        await _for_each(create, list(some))
+        await for_each(create, some, _AT_ONCE)
 
 
 async def mark_restored(store: MetadataStore, clock: Clock) -> None:
@@ -140,10 +140,5 @@ async def _read_all(store: MetadataStore) -> Nodes:
 
     while level := found.copy():
         found.clear()
-        await _for_each(read, level)
+        await for_each(read, level, _AT_ONCE)
     return nodes
-
-
-async def _for_each(visit: Callable[[str], Awaitable[None]], some: list[str]) -> None:
-    for start in range(0, len(some), _AT_ONCE):
-        await asyncio.gather(*map(visit, some[start : start + _AT_ONCE]))

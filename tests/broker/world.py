@@ -42,6 +42,7 @@ from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedSession
 from metadata.ledgers import LedgerRepository
+from metadata.pausable import PausableStore
 from metadata.topics import TopicRepository
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
@@ -143,6 +144,7 @@ class World:
         **settings: object,
     ) -> Node:
         session = self.ground.embedded.open_session()
+        store = PausableStore(session)
         directory = BookieDirectory(BookieRepository(session))
         await directory.start()
         clock, probe = TestClock(), ScriptedProbe()
@@ -155,7 +157,7 @@ class World:
             settings=BrokerSettings(
                 BrokerId(name), limits=limits or BrokerLimits(), queues=queue_limits, **settings
             ),
-            store=session,
+            store=store,
             ledgers=ledgers,
             resolver=resolver,
             peers=PeerDirectory(session, clock),
@@ -166,6 +168,7 @@ class World:
             forwarder=self.forwarder,
             connect=connect,
             send_step=self._send_step,
+            send_cut=self.send_cut,
             object_store=self.object_store,
             on_replaced=self.replaced.append,
         )
@@ -187,6 +190,13 @@ class World:
         for node in self.nodes:
             if node.broker.settings.broker_id == broker.broker_id:
                 return await node.broker.transaction_router.receive(step, topics)
+        raise ConnectionFailed(f"{broker.broker_id} is gone")
+
+    async def send_cut(self, broker, request):
+        await asyncio.sleep(0)
+        for node in self.nodes:
+            if node.broker.settings.broker_id == broker.broker_id:
+                return await node.broker.parts.cut_participant.handle(request)
         raise ConnectionFailed(f"{broker.broker_id} is gone")
 
     async def stop(self, node: Node) -> None:

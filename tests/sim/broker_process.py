@@ -24,6 +24,7 @@ from magnetar.entry import SchedulePlace
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
+from metadata.pausable import PausableStore
 from tenants.resolver import PolicyResolver
 from tests.sim import balancing, messages
 from tests.sim.forwarder import SimForwarder
@@ -136,7 +137,7 @@ class BrokerProcess(LedgerUser):
         )
         context = BrokerContext(
             settings=BrokerSettings(BrokerId(self.name), limits=limits, queues=QUEUE_LIMITS),
-            store=self.store,
+            store=PausableStore(self.store),
             ledgers=ledgers,
             resolver=PolicyResolver(self.store, defaults=self.world.policies),
             peers=PeerDirectory(self.store, self.clock),

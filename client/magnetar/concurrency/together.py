@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Iterable
-from typing import Any, Final, NoReturn
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from itertools import chain, islice
+from typing import Any, Final, NoReturn, TypeVar
 
 from magnetar.errors import MagnetarError
 
 LAST_CHANCE_S: Final = 1.0
 """How long a connection may keep sending pending data after its task was cancelled at exit."""
+
+_Item = TypeVar("_Item")
 
 
 async def all_done(work: Iterable[Awaitable[None]]) -> None:
@@ -17,6 +20,26 @@ async def all_done(work: Iterable[Awaitable[None]]) -> None:
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result
+
+
+async def for_each(
+    visit: Callable[[_Item], Awaitable[None]], items: Iterable[_Item], at_once: int
+) -> None:
+    """Call `visit` for each item, `at_once` at a time. The first error cancels the other calls."""
+    left = iter(items)
+
+    async def work(first: _Item) -> None:
+        for item in chain([first], left):
+            await visit(item)
+
+    tasks = [asyncio.create_task(work(item)) for item in islice(left, at_once)]
+    try:
+        await asyncio.gather(*tasks)
+    except BaseException:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        raise
 
 
 async def until_one_fails(*work: Coroutine[Any, Any, NoReturn]) -> MagnetarError:

@@ -1,0 +1,37 @@
+"""The settings of backups."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from magnetar.setting import setting
+
+
+@dataclass(frozen=True, slots=True)
+class BackupLimits:
+    """The limits of a backup that this broker runs."""
+
+    rate_bytes: int = setting(
+        128 << 20,
+        64 << 10,
+        1 << 40,
+        "Maximum bytes per second that a backup uploads or verifies.",
+        section="Backups",
+    )
+    uploads: int = setting(4, 1, 64, "Maximum number of ledgers that a backup copies at a time.")
+    max_pause_s: float = setting(
+        2.0,
+        0.1,
+        30.0,
+        "Maximum time for which a backup delays acknowledgements, to fix its moment. If that takes"
+        " longer, it tries again.",
+    )
+    retry_s: float = setting(
+        300.0,
+        1.0,
+        86_400.0,
+        "Time for which a step of a backup is retried before the backup fails.",
+    )
+    retry_delay_s: float = setting(
+        1.0, 0.01, 60.0, "Delay before the first retry. It doubles, up to 16 times as much."
+    )

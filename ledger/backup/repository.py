@@ -1,0 +1,207 @@
+"""The backups in an object store.
+
+    backups/SERIES/summaries/BACKUP_ID
+    backups/SERIES/manifests/BACKUP_ID
+    backups/SERIES/ledgers/LEDGER/FIRST-END-RANDOM
+
+The backups of one series share their segments. A series is named after the cluster's id and its
+last restore, so a restored copy of a cluster changes no backup of the original (B4).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final
+
+from ledger.backup.manifest import (
+    BackedUpLedger,
+    Manifest,
+    ManifestDecoder,
+    Segment,
+    Summary,
+    decode_summary,
+    encode_manifest,
+    encode_summary,
+)
+from ledger.offload.layout import ObjectDamaged, ObjectIndex
+from ledger.offload.transfer import LedgerObject, Pace, unpaced, within
+from magnetar.concurrency.together import for_each
+from magnetar.errors import InvalidFrame, NotSupported
+from magnetar.ids import LedgerId
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStore, put_bytes
+
+FOLDER: Final = "backups"
+MAX_SUMMARY_BYTES: Final = 64 << 10
+READ_BYTES: Final = 4 << 20
+DECODED_BYTES: Final = 32 << 10
+AT_ONCE: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """The complete backups, oldest first, and why each of the other summaries cannot be read."""
+
+    backups: tuple[Summary, ...]
+    unreadable: tuple[str, ...]
+
+
+class BackupRepository:
+    """Reads and writes backups. Every method can raise ObjectStoreError."""
+
+    def __init__(self, objects: ObjectStore, timeout_s: float) -> None:
+        self.objects = objects
+        self._timeout_s = timeout_s
+
+    async def list(self, series: str = "") -> Listing:
+        """List the backups of one series, or of all, which also lists their segments."""
+        folder = f"{FOLDER}/{series}/summaries" if series else FOLDER
+        keys = [one.key async for one in self._list(folder) if _is_summary(one.key)]
+        backups, unreadable = [], []
+
+        async def read(key: str) -> None:
+            try:
+                backups.append(decode_summary(await self._get(key, 0, MAX_SUMMARY_BYTES)))
+            except ObjectNotFound:
+                pass  # deleted meanwhile
+            except (InvalidFrame, NotSupported) as error:
+                unreadable.append(f"{key}: {error}")
+
+        await for_each(read, keys, AT_ONCE)
+        backups.sort(key=lambda one: (one.number if series else one.moment_ms, one.backup_id))
+        return Listing(tuple(backups), tuple(sorted(unreadable)))
+
+    async def read_manifest(self, summary: Summary) -> Manifest:
+        """Read and check a backup's manifest. Also raises InvalidFrame."""
+        key = _key(summary.series, "manifests", summary.backup_id)
+        data = await self._read_checked(key, summary.manifest_bytes, summary.manifest_sha256)
+        decoder = ManifestDecoder()
+        for start in range(0, len(data), DECODED_BYTES):
+            decoder.add(data[start : start + DECODED_BYTES])
+            await yield_to_loop()
+        return decoder.finish()
+
+    async def write_manifest(
+        self, series: str, backup_id: str, manifest: Manifest
+    ) -> tuple[int, str]:
+        """Store a manifest, read it back, and return its size and checksum."""
+        parts = []
+        for part in encode_manifest(manifest):
+            parts.append(part)
+            await yield_to_loop()
+        return await self._write_checked(_key(series, "manifests", backup_id), b"".join(parts))
+
+    async def write_summary(self, summary: Summary) -> None:
+        """Store the summary, which completes the backup (B3)."""
+        key = _key(summary.series, "summaries", summary.backup_id)
+        await self._write_checked(key, encode_summary(summary))
+
+    def segment(self, series: str, ledger_id: LedgerId, name: str) -> LedgerObject:
+        """Return the object of a segment."""
+        key = _key(series, "ledgers", f"{ledger_id}/{name}")
+        return LedgerObject(self.objects, key, self._timeout_s)
+
+    async def segments(self, series: str) -> dict[LedgerId, set[Segment]]:
+        """Return the segments that the store has, including those of failed backups."""
+        found: defaultdict[LedgerId, set[Segment]] = defaultdict(set)
+        async for one in self._list(folder := f"{FOLDER}/{series}/ledgers"):
+            number, _, name = one.key.removeprefix(f"{folder}/").partition("/")
+            if number.isdecimal() and name:
+                found[LedgerId(int(number))].add(Segment(name, one.size_bytes))
+        return dict(found)
+
+    async def verify_segment(
+        self, series: str, ledger_id: LedgerId, segment: Segment, pace: Pace = unpaced
+    ) -> None:
+        """Check every byte of a segment. Raises ObjectDamaged or ObjectNotFound."""
+        index = await self.segment(series, ledger_id, segment.name).verify(segment.size_bytes, pace)
+        _check_matches(index, ledger_id, segment)
+
+    async def entries(
+        self, series: str, ledger: BackedUpLedger, pace: Pace = unpaced
+    ) -> AsyncIterator[Sequence[bytes]]:
+        """Yield a ledger's entries, checked. Raises ObjectDamaged or ObjectNotFound."""
+        for segment in ledger.segments:
+            source = self.segment(series, ledger.ledger_id, segment.name)
+            index = await source.read_index(segment.size_bytes)
+            _check_matches(index, ledger.ledger_id, segment)
+            for info in index.blocks:
+                block = await source.read_block(info)
+                await pace(info.size_bytes)
+                yield block.entries()
+
+    async def delete_except(
+        self, series: str, kept: Collection[Summary], confirm_lock: Callable[[], Awaitable[None]]
+    ) -> int:
+        """Delete a series' other backups, and whatever these do not need. Return how many went.
+
+        The summaries go first, so that no backup is listed without its objects (B3).
+        `confirm_lock` must fail if another backup may have begun.
+        """
+        needed: set[str] = set()
+        for summary in kept:
+            needed |= {_key(series, kind, summary.backup_id) for kind in ("summaries", "manifests")}
+            for ledger in (await self.read_manifest(summary)).ledgers:
+                needed |= {
+                    self.segment(series, ledger.ledger_id, s.name).key for s in ledger.segments
+                }
+        others = [
+            one.key async for one in self._list(f"{FOLDER}/{series}") if one.key not in needed
+        ]
+        summaries = [key for key in others if _is_summary(key)]
+        for keys in (summaries, [key for key in others if not _is_summary(key)]):
+            for start in range(0, len(keys), AT_ONCE):
+                await confirm_lock()
+                await for_each(self._delete, keys[start : start + AT_ONCE], AT_ONCE)
+        return len(summaries)
+
+    async def _write_checked(self, key: str, content: bytes) -> tuple[int, str]:
+        async with within(self._timeout_s * (1 + len(content) // READ_BYTES), self.objects):
+            await put_bytes(self.objects, key, content)
+        checksum = sha256(content).hexdigest()
+        await self._read_checked(key, len(content), checksum)
+        return len(content), checksum
+
+    async def _read_checked(self, key: str, size_bytes: int, checksum: str) -> bytes:
+        starts = range(0, size_bytes, READ_BYTES)
+        data = b"".join(
+            [await self._get(key, at, min(READ_BYTES, size_bytes - at)) for at in starts]
+        )
+        if sha256(data).hexdigest() != checksum:
+            raise ObjectDamaged(f"{self.objects.location} returned wrong bytes for {key}")
+        return data
+
+    async def _get(self, key: str, offset: int, length: int) -> bytes:
+        async with within(self._timeout_s, self.objects):
+            return await self.objects.get(key, offset, length)
+
+    async def _delete(self, key: str) -> None:
+        async with within(self._timeout_s, self.objects):
+            await self.objects.delete(key)
+
+    async def _list(self, folder: str) -> AsyncIterator[ObjectInfo]:
+        listing = self.objects.list(folder)
+        while True:
+            async with within(self._timeout_s, self.objects):
+                found = await anext(listing, None)
+            if found is None:
+                return
+            yield found
+
+
+def _key(series: str, kind: str, name: str) -> str:
+    return f"{FOLDER}/{series}/{kind}/{name}"
+
+
+def _is_summary(key: str) -> bool:
+    """An unfinished put leaves a key with a suffix, and no id has a dot."""
+    parts = key.split("/")
+    return len(parts) == 4 and parts[2] == "summaries" and "." not in parts[3]
+
+
+def _check_matches(index: ObjectIndex, ledger_id: LedgerId, segment: Segment) -> None:
+    if (index.ledger_id, range(index.first_entry, index.end_entry)) != (ledger_id, segment.entries):
+        raise ObjectDamaged(f"segment {segment.name} of ledger {ledger_id} has other entries")

@@ -1,0 +1,364 @@
+"""Runs a backup in a broker, and stores its progress where every broker can read it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import partial
+from random import Random
+from typing import Any, Final, TypeVar
+
+from ledger.backup.copier import LOST, Copier, Wanted, ledgers_of
+from ledger.backup.cut import Cut, Cutter, SendCut
+from ledger.backup.limits import BackupLimits
+from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
+from ledger.backup.mirror import topics_in
+from ledger.backup.repository import BackupRepository
+from ledger.driver import LedgerStore
+from ledger.offload.limits import OffloadLimits
+from ledger.offload.store import OffloadStore
+from ledger.repair.throttle import Throttle
+from magnetar.concurrency.together import for_each
+from magnetar.errors import (
+    AlreadyClosed,
+    ConnectionLoss,
+    InvalidArgument,
+    MagnetarError,
+    NotSupported,
+    SessionExpired,
+)
+from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.object_store import ObjectStore, ObjectStoreError
+from metadata.backups import BackupProgress, Backups, BackupState
+from metadata.brokers import BrokerDirectory
+from metadata.cluster import read_cluster
+from metadata.levels import BACKUPS, LEVEL
+from metadata.restorations import Restorations
+from metadata.store import MetadataStore
+
+PROGRESS_INTERVAL_S: Final = 0.5
+DEFERRED_INTERVAL_S: Final = 60.0
+MAX_DELAY_FACTOR: Final = 16
+LOST_ATTEMPTS: Final = 2
+_PERMANENT: Final = (AlreadyClosed, InvalidArgument, NotSupported, SessionExpired)
+
+_Result = TypeVar("_Result")
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupContext:
+    """What a backup needs from its broker."""
+
+    broker_id: str
+    objects: ObjectStore | None
+    metadata: MetadataStore
+    ledgers: LedgerStore
+    offload: OffloadStore | None
+    directory: BrokerDirectory
+    send_cut: SendCut
+    level: Callable[[], int]
+    clock: Clock
+    random: Random
+    limits: BackupLimits
+    transfers: OffloadLimits
+
+
+class BackupRunner:
+    """Starts this broker's backups. At most one runs in the cluster."""
+
+    def __init__(self, context: BackupContext) -> None:
+        self._context = context
+        self.records = Backups(context.metadata)
+        self.tasks: list[asyncio.Task[None]] = []
+        """The tasks to cancel when the broker stops."""
+
+    def repository(self) -> BackupRepository:
+        """Return the backups in this broker's store. Raises NotSupported if it has no store."""
+        if self._context.objects is None:
+            raise NotSupported(
+                "this broker has no store for backups; start all brokers with --object-store or"
+                " --backup-store"
+            )
+        return BackupRepository(self._context.objects, self._context.transfers.timeout_s)
+
+    async def series(self) -> str:
+        """Return the name of the series to which this cluster's backups belong (B4)."""
+        store = self._context.metadata
+        cluster_id, end = (
+            (await read_cluster(store)).cluster_id,
+            (await Restorations(store).read()).end,
+        )
+        return f"{cluster_id}-{end:x}" if end else cluster_id
+
+    async def start(self, *, full: bool = False, keep: int = 0) -> BackupProgress:
+        """Start a backup in the background. Its moment is after this call began.
+
+        With `full`, it shares nothing with earlier backups. If `keep` is not 0, only so many of the
+        newest backups remain after a success. Raises NotSupported, ResourceInUse or MetadataError.
+        """
+        context, repository = self._context, self.repository()
+        if keep < 0:
+            raise InvalidArgument(f"the number of backups to keep must not be negative, not {keep}")
+        if context.level() < BACKUPS:
+            raise NotSupported(
+                "cannot make a backup during an upgrade; try again ten minutes after all brokers"
+                " were upgraded"
+            )
+        job = _Job(context, repository, self.records, await self.series(), full, keep)
+        task = asyncio.get_running_loop().create_task(job.run(), name="backup")
+        self.tasks.append(task)
+        task.add_done_callback(self.tasks.remove)
+        either: list[asyncio.Future[Any]] = [task, job.started]
+        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        if not job.started.done():
+            raise ConnectionLoss("the broker is stopping; start the backup at another one")
+        if (error := job.started.result()) is not None:
+            raise error
+        return job.progress
+
+    async def run_deferred(self, is_chosen: Callable[[], bool]) -> None:
+        """Delete the ledgers that waited for a backup whose broker has stopped, until cancelled."""
+        while True:
+            await self._context.clock.sleep(DEFERRED_INTERVAL_S)
+            if is_chosen():
+                await _delete_deferred(self._context.ledgers)
+
+
+async def _delete_deferred(ledgers: LedgerStore) -> None:
+    try:
+        await ledgers.delete_deferred()
+    except MagnetarError as error:
+        _log.info("deleting the ledgers that waited for a backup was postponed: %s", error)
+
+
+class _Job:
+    def __init__(
+        self,
+        context: BackupContext,
+        repository: BackupRepository,
+        records: Backups,
+        series: str,
+        full: bool,
+        keep: int,
+    ) -> None:
+        self._context = context
+        self._repository = repository
+        self._records = records
+        self._series = series
+        self._full = full
+        self._keep = keep
+        now_ms = context.clock.wall_ms()
+        started = datetime.fromtimestamp(now_ms // 1000, UTC)
+        self._id = f"{started:%Y%m%d-%H%M%S}-{context.random.getrandbits(24):06x}"
+        self._confirm_lock = partial(records.confirm_lock, self._id)
+        self._copier: Copier | None = None
+        self._retrying = ""
+        """The error of a step that is being retried."""
+        self.progress = BackupProgress(
+            self._id, context.broker_id, repository.objects.location, now_ms
+        )
+        self.started: asyncio.Future[MagnetarError | None] = (
+            asyncio.get_running_loop().create_future()
+        )
+
+    async def run(self) -> None:
+        try:
+            await self._records.lock(self._id)
+            await self._records.write(self.progress)
+        except MagnetarError as error:
+            self.started.set_result(error)
+        else:
+            self.started.set_result(None)
+            await self._run_locked()
+        while True:  # or else nothing would be deleted until the session ends
+            try:
+                await self._records.unlock(self._id)
+                break
+            except AlreadyClosed:
+                return
+            except MagnetarError:
+                await self._context.clock.sleep(self._context.limits.retry_delay_s)
+        await _delete_deferred(self._context.ledgers)
+
+    async def _run_locked(self) -> None:
+        reporting = asyncio.get_running_loop().create_task(self._report(), name="backup progress")
+        try:
+            await self._back_up()
+            self._change(state=BackupState.COMPLETE)
+            _log.info("backup %s is complete", self._id)
+        except Exception as error:
+            is_defect = not isinstance(error, MagnetarError)
+            _log.error("backup %s failed: %s", self._id, error, exc_info=is_defect)
+            self._change(state=BackupState.FAILED, error=repr(error) if is_defect else str(error))
+        finally:
+            reporting.cancel()
+        await asyncio.wait([reporting])
+        self._change(ended_ms=self._context.clock.wall_ms())
+        try:
+            await self._retried(lambda: self._records.write(self.progress), locked=False)
+        except MagnetarError as error:
+            _log.warning("the result of backup %s was not stored: %s", self._id, error)
+
+    async def _back_up(self) -> None:
+        repository, series = self._repository, self._series
+        earlier = await repository.list(series)  # not retried, so that a wrong set-up fails at once
+        cut = await self._cut()
+        wanted: list[Wanted] = []
+        topics = 0
+        for topics, record in enumerate(topics_in(cut.nodes), 1):
+            wanted += ledgers_of(record)
+            if topics % 200 == 0:
+                await yield_to_loop()
+        self._change(
+            state=BackupState.COPYING,
+            moment_ms=cut.moment_ms,
+            paused_ms=cut.paused_ms,
+            topics=topics,
+            ledgers=len(wanted),
+        )
+        previous = earlier.backups[-1] if earlier.backups else None
+        manifest = Manifest(cut.nodes, await self._copy_all(cut, wanted, previous))
+        size_bytes, checksum = await self._retried(
+            partial(repository.write_manifest, series, self._id, manifest)
+        )
+        progress = self.progress
+        summary = Summary(
+            backup_id=self._id,
+            series=series,
+            number=previous.number + 1 if previous else 1,
+            moment_ms=cut.moment_ms,
+            level=LEVEL,
+            next_ledger_id=cut.next_ledger_id,
+            topics=topics,
+            ledgers=len(wanted),
+            lost_ledgers=progress.lost_ledgers,
+            size_bytes=progress.size_bytes,
+            uploaded_bytes=progress.uploaded_bytes,
+            manifest_bytes=size_bytes,
+            manifest_sha256=checksum,
+        )
+        await self._retried(self._confirm_lock)
+        await self._retried(partial(repository.write_summary, summary))
+        if lost := [one for one in manifest.ledgers if one.lost]:
+            self._change(
+                error=f"the backup lacks {len(lost):,} ledgers that the cluster has lost, such as"
+                f" {lost[0].ledger_id} of {lost[0].topic}: {lost[0].lost}. No older backup"
+                " was deleted"
+            )
+        elif self._keep:
+            await self._delete_old(summary)
+
+    async def _cut(self) -> Cut:
+        context = self._context
+        cutter = Cutter(
+            self._id,
+            context.metadata,
+            context.ledgers,
+            context.directory,
+            context.send_cut,
+            self._confirm_lock,
+            context.limits.max_pause_s,
+        )
+        try:
+            return await self._retried(cutter.cut)
+        finally:
+            await cutter.end()
+
+    async def _copy_all(
+        self, cut: Cut, wanted: list[Wanted], previous: Summary | None
+    ) -> tuple[BackedUpLedger, ...]:
+        context = self._context
+        self._copier = copier = Copier(
+            self._repository,
+            self._series,
+            cut,
+            context.ledgers,
+            context.offload,
+            context.random,
+            context.transfers.block_bytes,
+            Throttle(context.clock, context.limits.rate_bytes).spend,
+        )
+        if not self._full:
+            await self._retried(partial(copier.build_on, previous))
+        copied: list[BackedUpLedger] = []
+
+        async def copy_or_give_up(one: Wanted) -> BackedUpLedger:
+            for _ in range(LOST_ATTEMPTS):
+                try:
+                    return await copier.copy(one)
+                except LOST as error:
+                    lost = str(error)
+                await context.clock.sleep(context.limits.retry_delay_s)
+            await self._confirm_lock()  # without it, the ledger may just have been deleted
+            return BackedUpLedger(one.ledger_id, one.topic, lost=lost)
+
+        async def copy(one: Wanted) -> None:
+            copied.append(ledger := await self._retried(partial(copy_or_give_up, one)))
+            self._change(
+                copied_ledgers=len(copied),
+                lost_ledgers=self.progress.lost_ledgers + bool(ledger.lost),
+                size_bytes=self.progress.size_bytes + ledger.size_bytes,
+            )
+            await yield_to_loop()
+
+        await for_each(copy, wanted, context.limits.uploads)
+        return tuple(sorted(copied, key=lambda one: one.ledger_id))
+
+    async def _delete_old(self, newest: Summary) -> None:
+        self._change(state=BackupState.DELETING_OLD)
+
+        async def delete() -> int:
+            listing = await self._repository.list(self._series)
+            if listing.unreadable:
+                raise InvalidArgument(listing.unreadable[0])
+            if newest not in listing.backups:
+                raise ObjectStoreError("the store does not list the new backup")
+            kept = {newest, *listing.backups[-self._keep :]}
+            return await self._repository.delete_except(self._series, kept, self._confirm_lock)
+
+        try:
+            self._change(deleted_backups=await self._retried(delete))
+        except MagnetarError as error:
+            self._change(error=f"older backups were not all deleted: {error}")
+
+    async def _retried(
+        self, step: Callable[[], Awaitable[_Result]], locked: bool = True
+    ) -> _Result:
+        clock, limits = self._context.clock, self._context.limits
+        deadline_s, delay_s = None, limits.retry_delay_s
+        while True:
+            try:
+                result = await step()
+            except _PERMANENT:
+                raise
+            except MagnetarError as error:
+                deadline_s = deadline_s or clock.monotonic_s() + limits.retry_s
+                if clock.monotonic_s() >= deadline_s:
+                    raise
+                _log.warning("backup %s: retrying: %s", self._id, error)
+                if locked:
+                    self._retrying = str(error)
+                    with suppress(ConnectionLoss):
+                        await self._confirm_lock()
+            else:
+                if deadline_s is not None:
+                    self._retrying = ""
+                return result
+            await clock.sleep(delay_s)
+            delay_s = min(delay_s * 2, limits.retry_delay_s * MAX_DELAY_FACTOR)
+
+    async def _report(self) -> None:
+        while True:
+            await self._context.clock.sleep(PROGRESS_INTERVAL_S)
+            self._change()
+            with suppress(MagnetarError):
+                await self._records.write(replace(self.progress, error=self._retrying))
+
+    def _change(self, **changes: Any) -> None:
+        uploaded_bytes = 0 if self._copier is None else self._copier.uploaded_bytes
+        self.progress = replace(self.progress, uploaded_bytes=uploaded_bytes, **changes)

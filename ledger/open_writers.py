@@ -1,0 +1,46 @@
+"""The ledgers that a process is writing. A backup pauses their confirmations (B1)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from magnetar.ids import EntryId, LedgerId
+
+
+class Writer(Protocol):
+    @property
+    def last_add_confirmed(self) -> EntryId: ...
+
+
+class OpenWriters:
+    """While it is paused, writers still send entries, but act as if no bookie had responded."""
+
+    def __init__(self) -> None:
+        self.by_id: dict[LedgerId, Writer] = {}
+        self.is_paused = False
+        self._responses: list[Callable[[], None]] = []
+        """There is at most one for each add in flight."""
+        self._resumed = asyncio.Event()
+
+    def pause(self) -> dict[LedgerId, int]:
+        """Stop confirming entries, and return the number of confirmed entries of each ledger."""
+        self.is_paused = True
+        self._resumed.clear()
+        return {ledger_id: one.last_add_confirmed + 1 for ledger_id, one in self.by_id.items()}
+
+    def delay(self, handle_response: Callable[[], None]) -> None:
+        """Call the function at `resume`."""
+        self._responses.append(handle_response)
+
+    async def wait_for_resume(self) -> None:
+        while self.is_paused:
+            await self._resumed.wait()
+
+    def resume(self) -> None:
+        self.is_paused = False
+        self._resumed.set()
+        responses, self._responses = self._responses, []
+        for handle_response in responses:
+            handle_response()
