@@ -141,6 +141,16 @@ class TopicRecord:
         return replace(self, ledgers=tuple(ledgers))
 
     @property
+    def offloaded_bytes(self) -> int:
+        """The size of the log's ledgers that have an object."""
+        return sum(info.size_bytes for info in self.ledgers if info.offload is not None)
+
+    @property
+    def store_only_bytes(self) -> int:
+        """The part of `offloaded_bytes` that the bookies no longer have."""
+        return sum(info.size_bytes for info in self.ledgers if not info.on_bookies)
+
+    @property
     def has_schedule(self) -> bool:
         """Whether the topic may have undelivered delayed messages."""
         return bool(self.schedule_ledgers or self.schedule_runs)

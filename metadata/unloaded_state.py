@@ -42,6 +42,9 @@ class UnloadedState:
     """The whole backlog of each kind of consumer other than subscriptions. `holds` may be cut."""
     hold_kinds: tuple[str, ...] | None = None
     """The kinds of all its holds, even of those without a backlog. None from release 0.3.0."""
+    offloaded_bytes: int = 0
+    store_only_bytes: int = 0
+    """The parts of `size_bytes`, as in `TopicRecord`."""
 
     @property
     def feature_backlogs(self) -> dict[str, int]:
@@ -73,6 +76,9 @@ def encode_unloaded(state: UnloadedState) -> Json:
         fields["oldest_compacted_ms"] = state.oldest_compacted_ms
     if state.hold_kinds is not None:
         fields["hold_kinds"] = [*state.hold_kinds]
+    if state.offloaded_bytes:
+        fields["offloaded_bytes"] = state.offloaded_bytes
+        fields["store_only_bytes"] = state.store_only_bytes
     return fields
 
 
@@ -112,4 +118,6 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         reader.number("oldest_compacted_ms", 0),
         tuple(map(total, reader.items("totals"))),
         hold_kinds=tuple(map(str, reader.items("hold_kinds"))) if "hold_kinds" in fields else None,
+        offloaded_bytes=reader.number("offloaded_bytes", 0),
+        store_only_bytes=reader.number("store_only_bytes", 0),
     )

@@ -134,6 +134,7 @@ RULES: Final[Mapping[str, Need]] = {
     "topics.delete": Need.TENANT,
     "topics.redrive": Need.CONSUME,
     "topics.compact": Need.TENANT,
+    "topics.offload": Need.TENANT,
     "topics.terminate": Need.TENANT,
     "topics.truncate": Need.TENANT,
     "topics.operate": Need.CLUSTER,

@@ -5,6 +5,7 @@
 - ``cache``: the blocks that readers share, within one memory budget
 - ``reader``: reads the entries of an offloaded ledger
 - ``store``: the cluster's objects, their keys, and the marker that identifies the store
+- ``failures``: a store's errors, with and without the details that only operators get
 - ``cleaner``: deletes the objects that no topic needs
 - ``limits``: settings
 """

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
+from ledger.offload.failures import Failure
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.transfer import within
 from magnetar.concurrency.together import all_done
@@ -45,6 +46,8 @@ class ObjectCleaner:
         self._pending: dict[tuple[LedgerId, str], None] = {}
         """Each item is a ledger, and how the names of its unneeded objects begin."""
         self._has_work = asyncio.Event()
+        self.failure: Failure | None = None
+        """Why the pending deletions fail."""
 
     @property
     def pending(self) -> int:
@@ -71,8 +74,10 @@ class ObjectCleaner:
             await self._has_work.wait()
             try:
                 is_done = await self.delete_pending()
+                self.failure = None
             except MagnetarError as error:
                 self._store.counters.delete_errors += 1
+                self.failure = Failure.of(error)
                 _log.warning("deleting offloaded ledgers was postponed: %s", error)
                 is_done = False
             if is_done:

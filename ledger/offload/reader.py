@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
+from ledger.offload.failures import OFFLOADED_LEDGER, Failure
 from ledger.offload.layout import Block, BlockInfo, ObjectDamaged, ObjectIndex
 from ledger.offload.store import OffloadStore
 from ledger.offload.transfer import TAIL_BYTES, LedgerObject
@@ -76,14 +77,18 @@ class OffloadedReader:
                 yield source, await store.cache.get(source.key, size_bytes, load)
             except ObjectNotFound as error:
                 if await store.is_lost(source.key):
-                    raise LedgerNotFound(
-                        f"ledger {ledger_id} was offloaded, but {store.objects.location} no longer"
-                        f" has its object {source.key}; put the object back, or skip the messages"
-                    ) from error
+                    lost = "its object is lost; put the object back, or skip the messages"
+                    details = f"{store.objects.location} has no {source.key}, so {lost}"
+                    raise LedgerNotFound(self._failed(Failure(lost, details))) from error
                 raise
         except ObjectStoreError as error:
-            store.counters.read_errors += 1
-            raise EntryUnknown(f"cannot read the offloaded ledger {ledger_id}: {error}") from error
+            raise EntryUnknown(self._failed(Failure.of(error))) from error
+
+    def _failed(self, failure: Failure) -> str:
+        """Note a failure, and return the error's text. Clients get it, so it has no details."""
+        self._store.counters.read_errors += 1
+        self._store.failed_reads.note(self._info.ledger_id, failure)
+        return f"cannot read the {OFFLOADED_LEDGER} {self._info.ledger_id}: {failure.summary}"
 
     async def _load_index(self, source: LedgerObject) -> ObjectIndex:
         index = await source.read_index(self._offload.size_bytes)
@@ -94,6 +99,7 @@ class OffloadedReader:
     async def _load_block(self, source: LedgerObject, info: BlockInfo) -> Block:
         block = await source.read_block(info)
         self._store.found(source.key)
+        self._store.failed_reads.forget(self._info.ledger_id)
         self._store.counters.read_bytes += info.size_bytes
         return block
 

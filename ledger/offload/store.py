@@ -18,13 +18,14 @@ from random import Random
 from typing import Final, NamedTuple
 
 from ledger.offload.cache import ReadCache
+from ledger.offload.failures import FailedReads, WrongStore
 from ledger.offload.limits import OffloadLimits
 from ledger.offload.transfer import LedgerObject, within
 from ledger.repair.throttle import Throttle
 from magnetar.errors import AlreadyExists
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, ObjectStoreError, put_bytes
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, put_bytes
 from metadata.cluster import read_cluster
 from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
 from metadata.restorations import Restorations
@@ -81,6 +82,7 @@ class OffloadStore:
         self.limits = limits
         self.cache = ReadCache(limits.cache_bytes)
         self.counters = OffloadCounters()
+        self.failed_reads = FailedReads(clock)
         self.throttle = Throttle(clock, limits.rate_bytes)
         self.uploads = asyncio.Semaphore(limits.uploads)
         """Held while a ledger is uploaded or verified."""
@@ -119,7 +121,7 @@ class OffloadStore:
             async with within(self.limits.timeout_s, self.objects):
                 await self.objects.get(key, 0, len(_MARKER_CONTENT))
         except ObjectNotFound:
-            raise ObjectStoreError(
+            raise WrongStore(
                 f"{self.objects.location} has no object {key}, so it is not the store that this"
                 " cluster offloads to; give all brokers the same bucket or shared folder. To change"
                 f" the store, copy {record.folder}/ to the new one"

@@ -14,6 +14,7 @@ from broker.settings import AccessSettings, BrokerLimits, BrokerSettings, Gatewa
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from magnetar.runtime.object_store import ObjectStore
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.cluster import initialize_cluster
@@ -43,6 +44,7 @@ class Machine:
         listeners: dict[str, Address] | None = None,
         limits: BrokerLimits | None = None,
         gateway: GatewayLimits | None = None,
+        object_store: ObjectStore | None = None,
         **settings,
     ) -> AsyncIterator[BrokerNode]:
         session = self.store.open_session()
@@ -66,6 +68,7 @@ class Machine:
             random.Random(name),
             defaults=TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1),
             tls=own_tls,
+            object_store=object_store,
         )
         await node.start()
         try:

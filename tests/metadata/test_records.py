@@ -176,6 +176,13 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         ),
         encode_topic, decode_topic,
     ),
+    "topic_unloaded_offloaded": (
+        replace(
+            TOPIC,
+            unloaded=UnloadedState(TOPIC.owner.epoch, 9, offloaded_bytes=7, store_only_bytes=4),
+        ),
+        encode_topic, decode_topic,
+    ),
     "topic_owed": (
         replace(
             TOPIC,

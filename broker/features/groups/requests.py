@@ -108,9 +108,10 @@ class OffsetRequests:
         return found
 
     async def size_bytes(self, topic: TopicDescription, index: int) -> int:
-        """Return the size of one copy of a partition. Raises NotOwner unless it is led here.
+        """Return the size of one copy of a partition on the bookies.
 
-        The partition is loaded only if its last owner did not record the size.
+        The partition is loaded only if its last owner did not record the size. Raises NotOwner
+        unless it is led here.
         """
         name = topic.partition(index)
         if not await self._leaders.is_here(name):
@@ -122,10 +123,10 @@ class OffsetRequests:
                 return 0
             if not isinstance(record, TopicRecord) or not (record.owner or record.ledgers):
                 return 0
-            if record.unloaded is not None:
-                return record.unloaded.size_bytes + _compacted_bytes(record)
+            if (state := record.unloaded) is not None:
+                return state.size_bytes - state.store_only_bytes + _compacted_bytes(record)
         log = (await self._leaders.open(name)).log.managed
-        return log.size_bytes + _compacted_bytes(log.record)
+        return log.size_bytes - log.record.store_only_bytes + _compacted_bytes(log.record)
 
     # --- consumer groups
 

@@ -102,6 +102,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "TopicStats": "topics.stats",
     "WhySpace": "topics.stats",
     "CompactTopic": "topics.compact",
+    "OffloadTopic": "topics.offload",
     "TerminateTopic": "topics.terminate",
     "TruncateTopic": "topics.truncate",
     "UnloadTopic": "topics.unload",

@@ -8,7 +8,11 @@ from typing import Final
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.feature import count_unfinished
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration.clients.privacy import may_see_clients, topic_without_clients
+from broker.service.administration.clients.privacy import (
+    may_see_clients,
+    may_see_store,
+    topic_without_clients,
+)
 from broker.service.administration.devices.local import LocalDevices
 from broker.service.administration.listing import page_of, topic_filter
 from broker.service.administration.local_inspection import LocalInspection
@@ -29,6 +33,7 @@ from magnetar.admin.topic_values import (
     TopicSummary,
 )
 from magnetar.errors import LedgerError, NotSupported, OperationTimeout, ResourceInUse, StorageError
+from magnetar.ids import LedgerId
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -65,7 +70,11 @@ class LocalTopics:
 
     async def stats(self, topic: str) -> TopicStats:
         found = await self._broker.existing_topic(topic)
-        stats = await topic_stats(found, self._broker.settings.broker_id, self._clock.monotonic_s())
+        owner, shows_store = (
+            self._broker.settings.broker_id,
+            await may_see_store(self._broker.access),
+        )
+        stats = await topic_stats(found, owner, self._clock.monotonic_s(), shows_store=shows_store)
         is_shown = await may_see_clients(self._broker.access, TopicName.parse(topic).tenant)
         return stats if is_shown else topic_without_clients(stats)
 
@@ -78,6 +87,13 @@ class LocalTopics:
 
     async def compact(self, topic: str) -> None:
         await (await self._broker.existing_topic(topic)).compactor.request()
+
+    async def offload(
+        self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
+    ) -> None:
+        below = None if before is None else position_of(before, TopicName.parse(topic)).ledger_id
+        found = await self._broker.existing_topic(topic)
+        await found.offloader.request(None if below is None else LedgerId(below), keep_bytes)
 
     async def unload(self, topic: str) -> None:
         found = await self._broker.existing_topic(topic)
@@ -128,7 +144,8 @@ class LocalTopics:
         )
 
     async def why_space(self, topic: str) -> SpaceReport:
-        return space_value(await space_report(await self._broker.existing_topic(topic)))
+        found = await self._broker.existing_topic(topic)
+        return space_value(await space_report(found), found)
 
 
 class LocalMessages:

@@ -15,7 +15,7 @@ from broker.cluster.ownership.topic_registry import LoadFailure
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.schemas.decoding import PayloadDecoder
-from broker.service.administration.clients.privacy import topic_without_clients
+from broker.service.administration.clients.privacy import may_see_store, topic_without_clients
 from broker.service.administration.clients.refusals import current_refusals
 from broker.service.administration.devices.local import LocalDevices
 from broker.service.administration.groups.local import LocalGroups
@@ -183,7 +183,8 @@ class LocalInspection:
             assert topic.unloaded is not None
             stats = unloaded_stats(topic.name, topic.unloaded)
         else:
-            stats = await topic_stats(topic, owner, self._clock.monotonic_s())
+            now_s, shows_store = self._clock.monotonic_s(), await may_see_store(self._broker.access)
+            stats = await topic_stats(topic, owner, now_s, shows_store=shows_store)
         behind = heapq.nlargest(MAX_SUSPECTS, stats.subscriptions, lambda one: one.backlog_messages)
         stats = replace(stats, ledgers=(), producers=(), subscriptions=tuple(behind))
         return topic_without_clients(stats)

@@ -14,6 +14,7 @@ from magnetar.admin.topic_values import (
     DuplicateStats,
     GroupStats,
     HoldStats,
+    OffloadStats,
     OriginStats,
     ReplicationStats,
     SkippedTag,
@@ -24,6 +25,7 @@ from magnetar.admin.topic_values import (
 )
 
 _VALUES_STATUSES: Final = ("", "COMPARED", "COMPARING", "UNSUPPORTED", "FAILED")
+_STATUSES: Final = ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN")
 SUMMED: Final = (
     "backlog_messages",
     "unacknowledged_messages",
@@ -45,14 +47,29 @@ SUMMED: Final = (
 def _sum_of_compactions(parts: Sequence[CompactionStats]) -> CompactionStats | None:
     if not parts:
         return None
-    statuses = {one.status for one in parts}
     return CompactionStats(
-        next(one for one in ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN") if one in statuses),
+        min((one.status for one in parts), key=_STATUSES.index),
         next((one.last_error for one in parts if one.last_error), ""),
         sum(one.messages for one in parts),
         sum(one.storage_bytes for one in parts),
         sum(one.uncompacted_bytes for one in parts),
         max(one.compacted_ms for one in parts),
+    )
+
+
+def _sum_of_offloads(partitions: Sequence[TopicStats]) -> OffloadStats | None:
+    if not any(one.offload for one in partitions):
+        return None
+    parts = [x.offload or OffloadStats(bookies_only_bytes=x.storage_bytes) for x in partitions]
+    return OffloadStats(
+        min((one.status for one in parts), key=_STATUSES.index),
+        next((one.last_error for one in parts if one.last_error), ""),
+        sum(one.bookies_only_bytes for one in parts),
+        sum(one.both_tiers_bytes for one in parts),
+        sum(one.store_only_bytes for one in parts),
+        sum(one.due_bytes for one in parts),
+        any(one.requested for one in parts),
+        next((one.read_error for one in parts if one.read_error), ""),
     )
 
 
@@ -101,6 +118,7 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         groups=_sum_of_groups(partitions),
         holds=_sum_of_holds(partitions),
         duplicates=_sum_of_duplicates(partitions),
+        offload=_sum_of_offloads(partitions),
     )
 
 

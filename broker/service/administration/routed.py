@@ -173,6 +173,24 @@ class RoutedTopics:
             topic, lambda owner, name: owner.topics.compact(name), lambda _: None
         )
 
+    async def offload(
+        self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
+    ) -> None:
+        """Start to offload all partitions, or that of the message `before`."""
+        if before is None:
+            await self._routing.at_used_partitions(
+                topic,
+                lambda owner, name: owner.topics.offload(name, keep_bytes=keep_bytes),
+                lambda _: None,
+            )
+            return
+        if keep_bytes:
+            raise InvalidArgument("an offload takes a message id or a size to keep, not both")
+        await self._routing.at_owner(
+            await _partition_of(self._routing, topic, before),
+            lambda owner, name: owner.topics.offload(name, before=before),
+        )
+
     async def unload(self, topic: str) -> None:
         """Close the topic at its owner; its next use loads it again.
 
@@ -232,7 +250,12 @@ class RoutedTopics:
         base = TopicName.parse(topic).full
         if found[0].topic == base:
             return found[0]
-        return SpaceReport(base, sum(one.storage_bytes for one in found), partitions=tuple(found))
+        return SpaceReport(
+            base,
+            sum(one.storage_bytes for one in found),
+            partitions=tuple(found),
+            store_only_bytes=sum(one.store_only_bytes for one in found),
+        )
 
 
 def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
@@ -270,6 +293,13 @@ def _refuse_if_used(stats: TopicStats) -> None:
         raise delayed_messages_error(stats.topic, stats.scheduled_messages, "delete by force")
 
 
+async def _partition_of(routing: Routing, topic: str, message_id: MessageId) -> TopicName:
+    for name in await routing.names(topic):
+        if name.partition == message_id.partition:
+            return name
+    raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
+
+
 class RoutedMessages:
     """Implements `MessageOperations` for any topic."""
 
@@ -277,13 +307,10 @@ class RoutedMessages:
         self._routing = routing
 
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
-        names = await self._routing.names(topic)
-        for name in names:
-            if name.partition == message_id.partition:
-                return await self._routing.at_owner(
-                    name, lambda owner, full: owner.messages.get(full, message_id)
-                )
-        raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
+        return await self._routing.at_owner(
+            await _partition_of(self._routing, topic, message_id),
+            lambda owner, full: owner.messages.get(full, message_id),
+        )
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         found = await self._routing.at_used_partitions(

@@ -14,6 +14,7 @@ from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.retention import space_report
 from broker.topic.retention.backlog_summary import SHOWN_HOLDS
 from broker.topic.retention.holds import SUBSCRIPTION
+from broker.topic.retention.offload_report import kept_on_bookies, offload_stats
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.subscriptions.subscription_report import abbreviate_names, snapshot_of
@@ -26,6 +27,7 @@ from magnetar.admin.topic_values import (
     HoldStats,
     LedgerSpace,
     LedgerStats,
+    OffloadStats,
     ProducerStats,
     QuotaStats,
     SpaceReport,
@@ -40,7 +42,9 @@ from metadata.unloaded_state import UnloadedState
 UNKNOWN = -1
 
 
-async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
+async def topic_stats(
+    topic: Topic, owner: str, now_s: float, *, shows_store: bool = False
+) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
     topic.holds.refresh()
     duplicates = await topic.publishing.duplicates.stats()
@@ -68,6 +72,8 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
                 log.bytes_of(info),
                 not info.closed_ms,
                 info.closed_ms,
+                info.offload is not None,
+                not info.on_bookies,
             )
             for info in record.ledgers
         ),
@@ -84,6 +90,7 @@ async def topic_stats(topic: Topic, owner: str, now_s: float) -> TopicStats:
         quota=_quota(topic),
         standby=topic.standby,
         compaction=topic.compactor.stats(),
+        offload=offload_stats(topic, shows_store=shows_store),
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
         draining=_draining(topic),
@@ -127,6 +134,18 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
         subscriptions=subscriptions,
         groups=tuple(GroupStats(*one) for one in sorted(unloaded_group_backlogs(state).items())),
         holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),
+        offload=_unloaded_offload(state),
+    )
+
+
+def _unloaded_offload(state: UnloadedState) -> OffloadStats | None:
+    if not state.offloaded_bytes:
+        return None
+    return OffloadStats(
+        "SUCCESS",
+        bookies_only_bytes=state.size_bytes - state.offloaded_bytes,
+        both_tiers_bytes=state.offloaded_bytes - state.store_only_bytes,
+        store_only_bytes=state.store_only_bytes,
     )
 
 
@@ -306,8 +325,10 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
     )
 
 
-def space_value(found: space_report.SpaceReport) -> SpaceReport:
-    """Convert the broker's space report to the SDK's type."""
+def space_value(found: space_report.SpaceReport, topic: Topic) -> SpaceReport:
+    """Convert the broker's space report to the SDK's type, and add each ledger's tier."""
+    record, reasons = topic.log.managed.record, dict(kept_on_bookies(topic))
+    offloaded = {info.ledger_id: info for info in record.ledgers if info.offload is not None}
     return SpaceReport(
         found.topic,
         found.size_bytes,
@@ -322,7 +343,13 @@ def space_value(found: space_report.SpaceReport) -> SpaceReport:
                     Holder(held.reason.name.lower(), held.text, held.subscription, held.until_ms)
                     for held in one.held_by
                 ),
+                info is not None,
+                info is not None and not info.on_bookies,
+                reasons.get(one.ledger_id),
             )
             for one in found.ledgers
+            for is_log in [one.use is space_report.LedgerUse.MESSAGES]
+            for info in [offloaded.get(one.ledger_id) if is_log else None]
         ),
+        store_only_bytes=record.store_only_bytes,
     )

@@ -234,7 +234,9 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
 def of_space(report: SpaceReport) -> Iterator[Finding]:
     """Yield a note if something other than a backlog keeps the topic's closed ledgers."""
     name = short_name(report.topic)
-    ledgers = [one for part in report.partitions or (report,) for one in part.ledgers]
+    ledgers = [
+        one for part in report.partitions or (report,) for one in part.ledgers if not one.store_only
+    ]
     holders = [
         (ledger, held)
         for ledger in ledgers

@@ -50,6 +50,8 @@ class TopicUsage(NamedTuple):
     outgoing_per_second: float = 0.0
     feature_backlog_messages: int = 0
     """The sum over all Kafka groups and MQTT sessions."""
+    store_only_bytes: int = 0
+    """The part of `storage_bytes` that the bookies no longer have."""
     replication: tuple[ReplicationStats, ...] = ()
     queue: QueueUsage | None = None
     """The figures of a loaded queue. An unloaded topic has them if it may be a queue, and the
@@ -74,6 +76,7 @@ def usage_of_loaded(
         topic.name,
         loaded=True,
         storage_bytes=topic.log.managed.size_bytes,
+        store_only_bytes=topic.log.managed.record.store_only_bytes,
         backlog_messages=own.messages,
         feature_backlog_messages=sum(one.messages for one in of_features),
         dead_letters=0 if redrive is None else redrive.backlog_messages,
@@ -128,6 +131,7 @@ def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
     return TopicUsage(
         topic.name,
         storage_bytes=state.size_bytes,
+        store_only_bytes=state.store_only_bytes,
         backlog_messages=state.backlog_messages,
         dead_letters=sum(one.messages for one in state.backlogs if one.subscription == REDRIVE),
         subscriptions=state.subscriptions,
@@ -172,5 +176,6 @@ def _sum(one: TopicUsage, other: TopicUsage) -> TopicUsage:
         one.incoming_per_second + other.incoming_per_second,
         one.outgoing_per_second + other.outgoing_per_second,
         one.feature_backlog_messages + other.feature_backlog_messages,
+        one.store_only_bytes + other.store_only_bytes,
         one.replication + other.replication,
     )

@@ -3,6 +3,7 @@
 - `holds`: lists who still needs the topic's messages.
 - `retention`: deletes consumed ledgers.
 - `offloader`: moves closed ledgers to the object store.
+- `offload_report`: reports which ledgers are offloaded, and why the others are not.
 - `owed`: how a feature names the single messages that it needs.
 - `owed_keeper`, `owed_copies`: copy those out of the log, and free the copies.
 - `future_timestamps`: finds the messages that are kept longer because of their timestamps.

@@ -126,6 +126,8 @@ class BacklogSummary:
             *self._compactor.ages.last_read(),
             totals=tuple((x.kind, x.messages) for x in self._holds.backlogs()[1:] if x.messages),
             hold_kinds=tuple(sorted({one.kind.code for one in self._holds})),
+            offloaded_bytes=log.managed.record.offloaded_bytes,
+            store_only_bytes=log.managed.record.store_only_bytes,
         )
 
     def _behind(self) -> list[_Behind]:

@@ -12,6 +12,7 @@ from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import summary_of
 from broker.topic.log.topic_log import TopicLog
 from ledger.managed_log import ManagedLog
+from ledger.offload.failures import Failure
 from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
 from ledger.position import Position
 from magnetar.errors import LedgerFenced, MagnetarError, NotSupported
@@ -102,15 +103,26 @@ class OffloadContext:
 class Offloader:
     """The offloading of one loaded topic. The topic's record holds all of its durable state."""
 
-    __slots__ = ("_context", "_host", "_is_stopped", "_task", "last_error")
+    __slots__ = ("_context", "_host", "_is_stopped", "_pause", "_task", "failure")
 
     def __init__(self, host: OffloaderHost, context: OffloadContext) -> None:
         self._host = host
         self._context = context
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
-        self.last_error = ""
-        """Why the last attempt failed, or "". The broker retries while work is due."""
+        self._pause: asyncio.Future[None] | None = None
+        self.failure: Failure | None = None
+        """Why the last attempt failed. The broker retries while work is due."""
+
+    @property
+    def last_error(self) -> str:
+        """The details of `failure`, or ""."""
+        return "" if self.failure is None else self.failure.details
+
+    @property
+    def offloading(self) -> Offloading | None:
+        """The broker's object store."""
+        return self._context.offloading
 
     @property
     def is_running(self) -> bool:
@@ -135,11 +147,11 @@ class Offloader:
         """Whether closed ledgers are offloaded without a request."""
         return self._host.policies.offloads and not self.unavailable
 
-    async def request(self, below: LedgerId | None = None) -> None:
+    async def request(self, below: LedgerId | None = None, keep_bytes: int = 0) -> None:
         """Durably note that the ledgers with lower ids are to be offloaded, and start the work.
 
-        Without an id, this closes the open ledger and applies to all messages so far. Raises
-        NotSupported, NotOwner or LedgerFenced.
+        Without an id, it applies to all but the newest ledgers that fit into `keep_bytes`, and may
+        close the open one. Raises NotSupported, NotOwner or LedgerFenced.
         """
         host = self._host
         host.refuse_if_closing()
@@ -147,17 +159,30 @@ class Offloader:
             raise NotSupported(f"cannot offload {host.name}: {reason}")
         log = self._managed
         if below is None:
-            await log.roll()
+            below = self._first_kept(keep_bytes)
+            if log.record.ledgers and log.record.ledgers[-1].ledger_id < below:
+                await log.roll()
         closed = [info.ledger_id for info in log.record.ledgers if info.entries > 0]
-        end = max((one + 1 for one in closed if below is None or one < below), default=0)
+        end = max((one + 1 for one in closed if one < below), default=0)
         await log.update_record(lambda now: replace(now, offload_below=max(now.offload_below, end)))
+        if self._pause is not None:  # the operator may have removed the cause
+            self.failure = None
+            self._pause.cancel()
         self.maintain()
+
+    def _first_kept(self, keep_bytes: int) -> LedgerId:
+        log, size_bytes = self._managed, 0
+        for info in reversed(log.record.ledgers):
+            size_bytes += log.bytes_of(info)
+            if max(size_bytes, 1) > keep_bytes:
+                return LedgerId(info.ledger_id + 1)
+        return LedgerId(0)
 
     def maintain(self) -> None:
         """Start the work that is due, unless it is running."""
         if self._task is not None or self._is_stopped or self.unavailable:
             return
-        if self._due() or self._managed.record.offload_below:
+        if self.due() or self._managed.record.offload_below:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="offload")
 
     def close(self) -> None:
@@ -171,7 +196,8 @@ class Offloader:
         assert isinstance(self._host.log.managed, ManagedLog)
         return self._host.log.managed
 
-    def _due(self) -> Sequence[LedgerInfo]:
+    def due(self) -> Sequence[LedgerInfo]:
+        """Return the ledgers that are to be uploaded, or to be deleted from the bookies."""
         log, policies = self._managed, self._host.policies
         now_ms = self._context.clock.wall_ms()
         return [
@@ -187,25 +213,36 @@ class Offloader:
             while True:
                 try:
                     await self._offload_due(offloading)
-                    self.last_error = ""
-                    return
+                    self.failure = None
+                    if not self._managed.record.offload_below:
+                        return
+                    continue  # a request has arrived meanwhile
                 except LedgerFenced:
                     return
                 except MagnetarError as error:
                     offloading.store.counters.upload_errors += 1
                     if str(error) != self.last_error:
                         _log.warning("%s: offloading was postponed: %s", self._host.name, error)
-                    self.last_error = str(error)
-                await self._context.clock.sleep(min(delay_s, offloading.store.limits.retry_max_s))
+                    self.failure = Failure.of(error)
+                await self._wait_for_retry(min(delay_s, offloading.store.limits.retry_max_s))
                 delay_s = min(delay_s * 2, offloading.store.limits.retry_max_s)
         finally:
             self._task = None
+
+    async def _wait_for_retry(self, delay_s: float) -> None:
+        """Sleep, but only until the next request."""
+        self._pause = pause = asyncio.ensure_future(self._context.clock.sleep(delay_s))
+        try:
+            await asyncio.wait([pause])
+        finally:
+            pause.cancel()
+            self._pause = None
 
     async def _offload_due(self, offloading: Offloading) -> None:
         """Handle each ledger that is due. A ledger with lost entries does not block the others."""
         log, lost = self._managed, None
         steps = log.offloaded_ledgers(offloading)
-        while due := self._due():
+        while due := self.due():
             policies = self._host.policies
             for info in due:
                 try:
@@ -219,7 +256,7 @@ class Offloader:
                     if not isinstance(error, LOST):
                         raise
                     lost = error
-                self.last_error = "" if lost is None else str(lost)
+                self.failure = None if lost is None else Failure.of(lost)
             if lost is not None:
                 raise lost
         await log.update_record(_without_finished_request)

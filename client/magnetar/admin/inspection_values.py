@@ -104,6 +104,7 @@ class MessageTrace:
             exchange.
         exchange: The exchange that has routed it, or empty.
         routing_key: Its routing key at that exchange.
+        offloaded: Whether the object store has it. `bookies` is empty once only the store does.
     """
 
     state: str
@@ -115,6 +116,7 @@ class MessageTrace:
     others: tuple[SubscriptionTrace, ...] = ()
     exchange: str = ""
     routing_key: str = ""
+    offloaded: bool = False
 
 
 @dataclass(frozen=True, slots=True)

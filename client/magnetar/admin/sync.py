@@ -192,6 +192,7 @@ class Topics(_Blocking[AsyncTopics]):
     get = _blocking(AsyncTopics.get)
     stats = _blocking(AsyncTopics.stats)
     compact = _blocking(AsyncTopics.compact)
+    offload = _blocking(AsyncTopics.offload)
     terminate = _blocking(AsyncTopics.terminate)
     truncate = _blocking(AsyncTopics.truncate)
     unload = _blocking(AsyncTopics.unload)

@@ -118,6 +118,8 @@ class LedgerStats:
         open: Whether the ledger is still being written.
         closed_ms: The time when the ledger was closed, in milliseconds since the epoch. 0 while it
             is open.
+        offloaded: Whether the object store has the ledger.
+        store_only: Whether the bookies no longer have it.
     """
 
     ledger_id: int
@@ -125,6 +127,8 @@ class LedgerStats:
     size_bytes: int
     open: bool
     closed_ms: int
+    offloaded: bool = False
+    store_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -410,6 +414,39 @@ class CompactionStats:
 
 
 @dataclass(frozen=True, slots=True)
+class OffloadStats:
+    """The state of a topic's offloading. For a partitioned topic, the sizes are sums.
+
+    The first three sizes add up to the topic's `storage_bytes`. Only superusers get the details of
+    a store's error.
+
+    Attributes:
+        status: `NOT_RUN`, `RUNNING`, `SUCCESS` or `ERROR`. After an error, the broker tries again.
+        last_error: The reason for the status `ERROR`.
+        bookies_only_bytes: The size of the ledgers that are not offloaded.
+        both_tiers_bytes: The size of the offloaded ledgers that the bookies still have.
+        store_only_bytes: The size of the ledgers that only the object store has.
+        due_bytes: The part of `bookies_only_bytes` that is to be offloaded now.
+        requested: Whether the work that `offload` has asked for is unfinished.
+        read_error: Why offloaded messages could not be read in the last two minutes, or empty.
+    """
+
+    status: str = "NOT_RUN"
+    last_error: str = ""
+    bookies_only_bytes: int = 0
+    both_tiers_bytes: int = 0
+    store_only_bytes: int = 0
+    due_bytes: int = 0
+    requested: bool = False
+    read_error: str = ""
+
+    @property
+    def offloaded_bytes(self) -> int:
+        """The size of the ledgers that the object store has."""
+        return self.both_tiers_bytes + self.store_only_bytes
+
+
+@dataclass(frozen=True, slots=True)
 class MqttStats:
     """The MQTT sessions that read a topic.
 
@@ -550,7 +587,7 @@ class TopicStats:
         outgoing: The traffic to the consumers of all subscriptions, groups and MQTT sessions.
         messages: The number of stored messages, or -1 if it is currently unknown.
         entries: The number of stored entries. Each entry is a batch of messages.
-        storage_bytes: The size of one copy of the stored entries.
+        storage_bytes: The size of one copy of the stored entries, including offloaded ones.
         state_bytes: The size of the open state ledger, which holds cursors and deduplication state.
         pending_publish_bytes: The size of the messages that were received but are not yet stored.
         ledgers: The ledgers of the topic's log.
@@ -586,6 +623,8 @@ class TopicStats:
             caller does not administer the tenant.
         duplicates: The named producers that have sent duplicates in the last ten minutes, up to ten
             per partition.
+        offload: The state of offloading. None if the topic has no offloaded ledger, no offload
+            threshold and no unfinished request.
     """
 
     topic: str
@@ -623,6 +662,7 @@ class TopicStats:
     queue: str = ""
     publishers: ConnectionList | None = None
     duplicates: tuple[DuplicateStats, ...] = ()
+    offload: OffloadStats | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -684,6 +724,11 @@ class LedgerSpace:
         last_append_ms: The time of the last append, in milliseconds since the epoch. 0 if it is
             unknown.
         held_by: The reasons why the ledger is not yet deleted.
+        offloaded: Whether the object store has the ledger.
+        store_only: Whether the bookies no longer have it.
+        on_bookies_because: Why the bookies still have a ledger of messages: `"open"`,
+            `"no_policy"`, `"below_threshold"`, `"offload_due"`, `"offload_failing"`,
+            `"deletion_lag"` or `"no_store"`. None where offloading is not in use.
     """
 
     ledger_id: int
@@ -692,6 +737,9 @@ class LedgerSpace:
     size_bytes: int
     last_append_ms: int = 0
     held_by: tuple[Holder, ...] = ()
+    offloaded: bool = False
+    store_only: bool = False
+    on_bookies_because: Holder | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -703,12 +751,14 @@ class SpaceReport:
         storage_bytes: The size of one copy of the topic's data.
         ledgers: The topic's ledgers. Empty for a partitioned topic.
         partitions: The report for each partition.
+        store_only_bytes: The part of `storage_bytes` that only the object store has.
     """
 
     topic: str
     storage_bytes: int = 0
     ledgers: tuple[LedgerSpace, ...] = ()
     partitions: tuple[SpaceReport, ...] = ()
+    store_only_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from magnetar.admin.codec import id_of, read
+from magnetar.admin.codec import id_message, id_of, read
 from magnetar.admin.topic_values import SpaceReport, TopicInfo, TopicPage, TopicStats
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
@@ -259,6 +259,33 @@ class Topics:
         """
         request = pb.TopicRequest(topic=full(topic))
         await invoke(self._transport, "CompactTopic", request, pb.DoneReply)
+
+    async def offload(
+        self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
+    ) -> None:
+        """Start to copy a topic's ledgers to the brokers' object store.
+
+        Without a limit, this applies to all current messages of all partitions. The work continues
+        in the background, also after a broker fails, and `stats` shows its state in
+        `TopicStats.offload`. The bookies keep their copies for `offload_deletion_lag_ms`.
+
+        Args:
+            topic: The topic's name.
+            before: Offload only the ledgers before that of this message, in its partition.
+            keep_bytes: Leave out the newest ledgers of each partition that fit into this size.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: Both limits are given, or `before` names no partition of the topic.
+            NotSupported: The brokers have no object store, the topic is non-persistent, or the
+                cluster is not fully upgraded.
+        """
+        request = pb.OffloadTopicRequest(
+            topic=full(topic),
+            before=None if before is None else id_message(before),
+            keep_bytes=count(keep_bytes, "keep_bytes", MAX_INT64),
+        )
+        await invoke(self._transport, "OffloadTopic", request, pb.DoneReply)
 
     async def unload(self, topic: str) -> None:
         """Close a topic on the broker that serves it.

@@ -93,6 +93,7 @@ READS = frozenset(
 REPEATABLE = READS | {
     "CancelScheduled",
     "MoveScheduled",
+    "OffloadTopic",
     "CreateAcls",
     "SetPatternPermission",
     "SetTenantLimits",

@@ -4053,11 +4053,16 @@ class LedgerStats(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     OPEN_FIELD_NUMBER: _builtins.int
     CLOSED_MS_FIELD_NUMBER: _builtins.int
+    OFFLOADED_FIELD_NUMBER: _builtins.int
+    STORE_ONLY_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     entries: _builtins.int
     size_bytes: _builtins.int
     open: _builtins.bool
     closed_ms: _builtins.int
+    offloaded: _builtins.bool
+    store_only: _builtins.bool
+    """Whether the bookies no longer have it."""
     def __init__(
         self,
         *,
@@ -4066,10 +4071,12 @@ class LedgerStats(_message.Message):
         size_bytes: _builtins.int = ...,
         open: _builtins.bool = ...,
         closed_ms: _builtins.int = ...,
+        offloaded: _builtins.bool = ...,
+        store_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed_ms", b"closed_ms", "entries", b"entries", "ledger_id", b"ledger_id", "open", b"open", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed_ms", b"closed_ms", "entries", b"entries", "ledger_id", b"ledger_id", "offloaded", b"offloaded", "open", b"open", "size_bytes", b"size_bytes", "store_only", b"store_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4547,6 +4554,7 @@ class TopicStats(_message.Message):
     STANDBY_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
     COMPACTION_FIELD_NUMBER: _builtins.int
+    OFFLOAD_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
     MQTT_FIELD_NUMBER: _builtins.int
@@ -4612,6 +4620,10 @@ class TopicStats(_message.Message):
         """Absent if the topic is not compacted."""
 
     @_builtins.property
+    def offload(self) -> Global___OffloadStats:
+        """Absent without offloaded ledgers, a threshold or a request."""
+
+    @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStats]:
         """The Kafka consumer groups that subscribe or have committed."""
 
@@ -4663,6 +4675,7 @@ class TopicStats(_message.Message):
         standby: _builtins.str = ...,
         draining: _builtins.str = ...,
         compaction: Global___CompactionStats | None = ...,
+        offload: Global___OffloadStats | None = ...,
         groups: _abc.Iterable[Global___GroupStats] | None = ...,
         queue: _builtins.str = ...,
         mqtt: Global___MqttStats | None = ...,
@@ -4670,9 +4683,9 @@ class TopicStats(_message.Message):
         publishers: Global___ConnectionList | None = ...,
         duplicates: _abc.Iterable[Global___DuplicateStats] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "offload", b"offload", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "offload", b"offload", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4952,6 +4965,83 @@ class CompactionStats(_message.Message):
 Global___CompactionStats: _TypeAlias = CompactionStats  # noqa: Y015
 
 @_typing.final
+class OffloadStats(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATUS_FIELD_NUMBER: _builtins.int
+    LAST_ERROR_FIELD_NUMBER: _builtins.int
+    BOOKIES_ONLY_BYTES_FIELD_NUMBER: _builtins.int
+    BOTH_TIERS_BYTES_FIELD_NUMBER: _builtins.int
+    STORE_ONLY_BYTES_FIELD_NUMBER: _builtins.int
+    DUE_BYTES_FIELD_NUMBER: _builtins.int
+    REQUESTED_FIELD_NUMBER: _builtins.int
+    READ_ERROR_FIELD_NUMBER: _builtins.int
+    status: _builtins.str
+    """"NOT_RUN", "RUNNING", "SUCCESS" or "ERROR"."""
+    last_error: _builtins.str
+    bookies_only_bytes: _builtins.int
+    """These three add up to the topic's storage_bytes."""
+    both_tiers_bytes: _builtins.int
+    store_only_bytes: _builtins.int
+    due_bytes: _builtins.int
+    """The part of bookies_only_bytes that is to be offloaded now."""
+    requested: _builtins.bool
+    """Whether a call of OffloadTopic is unfinished."""
+    read_error: _builtins.str
+    """Why offloaded messages cannot be read."""
+    def __init__(
+        self,
+        *,
+        status: _builtins.str = ...,
+        last_error: _builtins.str = ...,
+        bookies_only_bytes: _builtins.int = ...,
+        both_tiers_bytes: _builtins.int = ...,
+        store_only_bytes: _builtins.int = ...,
+        due_bytes: _builtins.int = ...,
+        requested: _builtins.bool = ...,
+        read_error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies_only_bytes", b"bookies_only_bytes", "both_tiers_bytes", b"both_tiers_bytes", "due_bytes", b"due_bytes", "last_error", b"last_error", "read_error", b"read_error", "requested", b"requested", "status", b"status", "store_only_bytes", b"store_only_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OffloadStats: _TypeAlias = OffloadStats  # noqa: Y015
+
+@_typing.final
+class OffloadTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    BEFORE_FIELD_NUMBER: _builtins.int
+    KEEP_BYTES_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    keep_bytes: _builtins.int
+    """The newest ledgers of each partition that fit are not offloaded."""
+    @_builtins.property
+    def before(self) -> Global___MessageIdData:
+        """If present, only the ledgers before this message's are offloaded."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        before: Global___MessageIdData | None = ...,
+        keep_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["before", b"before"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before", "forwarded", b"forwarded", "keep_bytes", b"keep_bytes", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OffloadTopicRequest: _TypeAlias = OffloadTopicRequest  # noqa: Y015
+
+@_typing.final
 class TopicStatsReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5019,6 +5109,9 @@ class LedgerSpace(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     LAST_APPEND_MS_FIELD_NUMBER: _builtins.int
     HELD_BY_FIELD_NUMBER: _builtins.int
+    OFFLOADED_FIELD_NUMBER: _builtins.int
+    STORE_ONLY_FIELD_NUMBER: _builtins.int
+    ON_BOOKIES_BECAUSE_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     use: _builtins.str
     """"messages", "state", "schedule", "compacted", "owed" or "deleted"."""
@@ -5028,8 +5121,15 @@ class LedgerSpace(_message.Message):
     """The size of one copy. 0 means unknown."""
     last_append_ms: _builtins.int
     """0 means unknown."""
+    offloaded: _builtins.bool
+    store_only: _builtins.bool
+    """Whether the bookies no longer have it."""
     @_builtins.property
     def held_by(self) -> _containers.RepeatedCompositeFieldContainer[Global___Holder]: ...
+    @_builtins.property
+    def on_bookies_because(self) -> Global___Holder:
+        """Present only where offloading is in use."""
+
     def __init__(
         self,
         *,
@@ -5039,10 +5139,13 @@ class LedgerSpace(_message.Message):
         size_bytes: _builtins.int = ...,
         last_append_ms: _builtins.int = ...,
         held_by: _abc.Iterable[Global___Holder] | None = ...,
+        offloaded: _builtins.bool = ...,
+        store_only: _builtins.bool = ...,
+        on_bookies_because: Global___Holder | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["on_bookies_because", b"on_bookies_because"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "held_by", b"held_by", "last_append_ms", b"last_append_ms", "ledger_id", b"ledger_id", "size_bytes", b"size_bytes", "use", b"use"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "held_by", b"held_by", "last_append_ms", b"last_append_ms", "ledger_id", b"ledger_id", "offloaded", b"offloaded", "on_bookies_because", b"on_bookies_because", "size_bytes", b"size_bytes", "store_only", b"store_only", "use", b"use"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5056,9 +5159,12 @@ class SpaceReport(_message.Message):
     STORAGE_BYTES_FIELD_NUMBER: _builtins.int
     LEDGERS_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
+    STORE_ONLY_BYTES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     storage_bytes: _builtins.int
     """The size of one copy."""
+    store_only_bytes: _builtins.int
+    """The part of storage_bytes that the bookies no longer have."""
     @_builtins.property
     def ledgers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerSpace]: ...
     @_builtins.property
@@ -5070,10 +5176,11 @@ class SpaceReport(_message.Message):
         storage_bytes: _builtins.int = ...,
         ledgers: _abc.Iterable[Global___LedgerSpace] | None = ...,
         partitions: _abc.Iterable[Global___SpaceReport] | None = ...,
+        store_only_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ledgers", b"ledgers", "partitions", b"partitions", "storage_bytes", b"storage_bytes", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ledgers", b"ledgers", "partitions", b"partitions", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6357,10 +6464,13 @@ class MessageTrace(_message.Message):
     OTHERS_FIELD_NUMBER: _builtins.int
     EXCHANGE_FIELD_NUMBER: _builtins.int
     ROUTING_KEY_FIELD_NUMBER: _builtins.int
+    OFFLOADED_FIELD_NUMBER: _builtins.int
     state: _builtins.str
     """"stored", "delayed", "cancelled" or "deleted"."""
     exchange: _builtins.str
     routing_key: _builtins.str
+    offloaded: _builtins.bool
+    """Whether the object store has it."""
     @_builtins.property
     def message(self) -> Global___StoredMessage: ...
     @_builtins.property
@@ -6387,10 +6497,11 @@ class MessageTrace(_message.Message):
         others: _abc.Iterable[Global___SubscriptionTrace] | None = ...,
         exchange: _builtins.str = ...,
         routing_key: _builtins.str = ...,
+        offloaded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "exchange", b"exchange", "message", b"message", "others", b"others", "peers", b"peers", "routing_key", b"routing_key", "state", b"state", "subscriptions", b"subscriptions", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "exchange", b"exchange", "message", b"message", "offloaded", b"offloaded", "others", b"others", "peers", b"peers", "routing_key", b"routing_key", "state", b"state", "subscriptions", b"subscriptions", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6618,6 +6729,7 @@ class TopicUsage(_message.Message):
     SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
     INCOMING_PER_SECOND_FIELD_NUMBER: _builtins.int
     OUTGOING_PER_SECOND_FIELD_NUMBER: _builtins.int
+    STORE_ONLY_BYTES_FIELD_NUMBER: _builtins.int
     FEATURE_BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
@@ -6633,6 +6745,7 @@ class TopicUsage(_message.Message):
     scheduled_messages: _builtins.int
     incoming_per_second: _builtins.float
     outgoing_per_second: _builtins.float
+    store_only_bytes: _builtins.int
     feature_backlog_messages: _builtins.int
     @_builtins.property
     def replication(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicationStats]: ...
@@ -6653,13 +6766,14 @@ class TopicUsage(_message.Message):
         scheduled_messages: _builtins.int = ...,
         incoming_per_second: _builtins.float = ...,
         outgoing_per_second: _builtins.float = ...,
+        store_only_bytes: _builtins.int = ...,
         feature_backlog_messages: _builtins.int = ...,
         replication: _abc.Iterable[Global___ReplicationStats] | None = ...,
         queue: Global___QueueUsage | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["queue", b"queue"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "feature_backlog_messages", b"feature_backlog_messages", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "dead_letters", b"dead_letters", "feature_backlog_messages", b"feature_backlog_messages", "incoming_per_second", b"incoming_per_second", "known", b"known", "loaded", b"loaded", "name", b"name", "outgoing_per_second", b"outgoing_per_second", "partitions", b"partitions", "queue", b"queue", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "subscriptions", b"subscriptions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -359,6 +359,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.OffloadTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/OffloadTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.OffloadTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.TerminateTopic = channel.unary_unary(
                 '/magnetar.v1.Admin/TerminateTopic',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
@@ -1228,15 +1233,22 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CompactTopic(self, request, context):
-        """Rejects new messages permanently, and returns the last message id of each partition.
-        Starts to compact the messages that the topic has now. TopicStats shows the progress.
+        """Starts to compact the messages that the topic has now. TopicStats shows the progress.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def OffloadTopic(self, request, context):
+        """Starts to copy ledgers to the brokers' object store. TopicStats shows the progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TerminateTopic(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Rejects new messages permanently, and returns the last message id of each partition.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2170,6 +2182,11 @@ def add_AdminServicer_to_server(servicer, server):
             'CompactTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.CompactTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'OffloadTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.OffloadTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.OffloadTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'TerminateTopic': grpc.unary_unary_rpc_method_handler(
@@ -4392,6 +4409,33 @@ class Admin:
             target,
             '/magnetar.v1.Admin/CompactTopic',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def OffloadTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/OffloadTopic',
+            magnetar_dot_wire_dot_admin__pb2.OffloadTopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,

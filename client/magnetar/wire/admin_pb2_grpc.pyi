@@ -114,10 +114,11 @@ class AdminStub:
     GetTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicInfoReply]
     TopicStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicStatsReply]
     CompactTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]
-    """Rejects new messages permanently, and returns the last message id of each partition.
-    Starts to compact the messages that the topic has now. TopicStats shows the progress.
-    """
+    """Starts to compact the messages that the topic has now. TopicStats shows the progress."""
+    OffloadTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.OffloadTopicRequest, _admin_pb2.DoneReply]
+    """Starts to copy ledgers to the brokers' object store. TopicStats shows the progress."""
     TerminateTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]
+    """Rejects new messages permanently, and returns the last message id of each partition."""
     TruncateTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]
     """Deletes all current messages, consumed or not, and returns their number."""
     UnloadTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]
@@ -347,10 +348,11 @@ class AdminAsyncStub(AdminStub):
     GetTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicInfoReply]  # type: ignore[assignment]
     TopicStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.TopicStatsReply]  # type: ignore[assignment]
     CompactTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
-    """Rejects new messages permanently, and returns the last message id of each partition.
-    Starts to compact the messages that the topic has now. TopicStats shows the progress.
-    """
+    """Starts to compact the messages that the topic has now. TopicStats shows the progress."""
+    OffloadTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.OffloadTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Starts to copy ledgers to the brokers' object store. TopicStats shows the progress."""
     TerminateTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
+    """Rejects new messages permanently, and returns the last message id of each partition."""
     TruncateTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """Deletes all current messages, consumed or not, and returns their number."""
     UnloadTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
@@ -967,16 +969,23 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.TopicRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
-        """Rejects new messages permanently, and returns the last message id of each partition.
-        Starts to compact the messages that the topic has now. TopicStats shows the progress.
-        """
+        """Starts to compact the messages that the topic has now. TopicStats shows the progress."""
+
+    @_abc_1.abstractmethod
+    def OffloadTopic(
+        self,
+        request: _admin_pb2.OffloadTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Starts to copy ledgers to the brokers' object store. TopicStats shows the progress."""
 
     @_abc_1.abstractmethod
     def TerminateTopic(
         self,
         request: _admin_pb2.TopicRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_admin_pb2.MessageIdsReply, _abc.Awaitable[_admin_pb2.MessageIdsReply]]: ...
+    ) -> _typing.Union[_admin_pb2.MessageIdsReply, _abc.Awaitable[_admin_pb2.MessageIdsReply]]:
+        """Rejects new messages permanently, and returns the last message id of each partition."""
 
     @_abc_1.abstractmethod
     def TruncateTopic(

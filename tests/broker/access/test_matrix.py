@@ -57,6 +57,7 @@ ALLOWED = {
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
         transactions.abort
         connections.list connections.close access.refusals
+        topics.offload
         topics.compact schemas.upload schemas.delete schemas.configure acls.list acls.set
         devices.get devices.close
         users.list users.set""",

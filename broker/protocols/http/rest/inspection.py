@@ -101,6 +101,7 @@ class Trace(Model):
     state: str
     message: Match | None = None
     bookies: dict[str, str]
+    offloaded: bool
     peers: list[StateAtPeer]
     subscriptions: list[StateInSubscription]
     others: list[StateInSubscription]
@@ -194,6 +195,7 @@ async def _trace(call: Call) -> Trace:
         state=found.state,
         message=None if found.message is None else _match(found.message),
         bookies={one.bookie_id: one.state for one in found.bookies},
+        offloaded=found.offloaded,
         peers=[StateAtPeer(**asdict(one)) for one in found.peers],
         subscriptions=[_state(one) for one in found.subscriptions],
         others=[_state(one) for one in found.others],

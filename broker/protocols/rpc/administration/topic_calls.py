@@ -93,6 +93,13 @@ class TopicCalls:
     async def CompactTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.compact(request.topic)
 
+    async def OffloadTopic(self, request: pb.OffloadTopicRequest, _: pb.DoneReply) -> None:
+        await self._for(request).topics.offload(
+            request.topic,
+            before=id_of(request.before) if request.HasField("before") else None,
+            keep_bytes=min(request.keep_bytes, MAX_INT64),
+        )
+
     async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.unload(request.topic)
 

@@ -17,6 +17,11 @@ async def may_see_clients(access: AccessControl, tenant: str) -> bool:
     return await access.allows(require_principal(), "connections.list", Resource(tenant))
 
 
+async def may_see_store(access: AccessControl) -> bool:
+    """Return whether the caller may learn where the object store is, as its errors tell."""
+    return await access.allows(require_principal(), "cluster.state", Resource())
+
+
 def topic_without_clients(stats: TopicStats) -> TopicStats:
     return replace(
         stats,

@@ -61,13 +61,15 @@ class LocalTrace:
         return await self._of_stored(topic, entry, max(position.batch_index, 0))
 
     async def _of_stored(self, topic: Topic, entry: StoredEntry, index: int) -> OwnerTrace:
-        view = view_of(entry)
+        view, info = view_of(entry), topic.log.managed.record.ledger(entry.ledger_id)
+        is_on_bookies = not topic.memory and (info is None or info.on_bookies)
         trace = MessageTrace(
             "stored",
             message_of(entry, view, index, TopicName.parse(topic.name)),
-            () if topic.memory else await self._bookies(entry.ledger_id, entry.entry_id),
+            await self._bookies(entry.ledger_id, entry.entry_id) if is_on_bookies else (),
             topic.replication.trace(entry.first_ordinal + index),
             tuple(_state_in(one, entry, view, index) for one in _sorted(topic)),
+            offloaded=info is not None and info.offload is not None,
         )
         return await FeatureTrace(self._broker, topic, entry, index).added_to(trace)
 

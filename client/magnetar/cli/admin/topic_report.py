@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from magnetar.admin.backlog_rows import BacklogRow
     from magnetar.admin.topic_values import (
         Holder,
+        LedgerSpace,
         ReplicationStats,
         SpaceReport,
         SubscriptionStats,
@@ -40,6 +41,7 @@ def report(stats: TopicStats) -> None:
             "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
             "backlog": sum(one.backlog_messages for one in rows),
             "compaction": _compaction(stats),
+            "offloading": _offloading(stats),
             "MQTT": _mqtt(stats),
             "also needed by": _needed_by(stats),
             "waiting producers": stats.waiting_producers or "",
@@ -231,6 +233,17 @@ def _compaction(stats: TopicStats) -> str:
     )
 
 
+def _offloading(stats: TopicStats) -> str:
+    if (state := stats.offload) is None:
+        return ""
+    return (
+        f"{state.status}{f' ({state.last_error})' if state.last_error else ''}:"
+        f" {size(state.store_only_bytes)} only in the store, {size(state.both_tiers_bytes)} in"
+        f" both, {size(state.bookies_only_bytes)} only on bookies, {size(state.due_bytes)} due"
+        + (f"; reads fail: {state.read_error}" if state.read_error else "")
+    )
+
+
 def _scheduled(stats: TopicStats) -> str:
     if not stats.scheduled_messages:
         return ""
@@ -251,7 +264,15 @@ def _quota(stats: TopicStats) -> str:
 def report_space(report: SpaceReport) -> None:
     """Print a topic's ledgers, and why each is kept."""
     for part in report.partitions or (report,):
-        record({"topic": part.topic, "storage": size(part.storage_bytes)})
+        in_store = size(part.store_only_bytes) if part.store_only_bytes else ""
+        record(
+            {
+                "topic": part.topic,
+                "storage": size(part.storage_bytes),
+                "only in the store": in_store,
+            }
+        )
+        has_tiers = any(one.offloaded or one.on_bookies_because for one in part.ledgers)
         table(
             (
                 {
@@ -260,11 +281,17 @@ def report_space(report: SpaceReport) -> None:
                     "entries": "" if one.entries < 0 else one.entries,
                     "size": size(one.size_bytes or -1),
                     "kept by": "; ".join(map(_holder, one.held_by)),
+                    **({"where": _tier(one)} if has_tiers else {}),
                 }
                 for one in part.ledgers
             ),
             "no ledgers",
         )
+
+
+def _tier(ledger: LedgerSpace) -> str:
+    where = "store" if ledger.store_only else "both" if ledger.offloaded else "bookies"
+    return f"{where}: {_holder(why)}" if (why := ledger.on_bookies_because) else where
 
 
 def _holder(held: Holder) -> str:

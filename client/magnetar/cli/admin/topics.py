@@ -12,13 +12,13 @@ from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.admin.topic_report import report, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
-from magnetar.cli.printing import counted, dump, names, record, table, when
+from magnetar.cli.printing import counted, dump, names, record, size, table, when
 from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import TopicInfo
 
-COMPACTION_POLL_S = 0.2
+POLL_S = 0.2
 
 app = typer.Typer(
     help="Create, inspect and delete topics.", no_args_is_help=True, rich_markup_mode=None
@@ -251,7 +251,39 @@ def compact(
             if state.status != "RUNNING":
                 typer.echo(f"{counted(state.messages, 'message')} kept")
                 break
-            time.sleep(COMPACTION_POLL_S)
+            time.sleep(POLL_S)
+
+
+@app.command()
+def offload(
+    topic: Topic,
+    before: Annotated[
+        str,
+        typer.Option(metavar="MESSAGE_ID", help="Offload only the ledgers before this message."),
+    ] = "",
+    keep_bytes: Annotated[
+        int, typer.Option(min=0, help="Leave out each partition's newest ledgers up to this size.")
+    ] = 0,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the store has them.")] = False,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Copy a topic's ledgers to the object store.
+
+    The broker works in the background, and `magnetar admin topics stats` shows the state. The
+    bookies keep their copies for the policy offload_deletion_lag_ms.
+    """
+    from magnetar.cli.parsing.places import message_id
+
+    limit = message_id(before) if before else None
+    with administration(url) as admin:
+        admin.topics.offload(topic, before=limit, keep_bytes=keep_bytes)
+        if not wait:
+            return
+        while (state := admin.topics.stats(topic).offload) and state.requested:
+            if state.last_error:
+                raise MagnetarError(f"offloading failed, and will be retried: {state.last_error}")
+            time.sleep(POLL_S)
+    typer.echo(f"the object store has {size(state.offloaded_bytes if state else 0)} of {topic}")
 
 
 @app.command()

@@ -61,6 +61,7 @@ def _show(found: MessageTrace) -> None:
             "size": "null value" if message.is_null else size(message.data_bytes),
         }
     values["bookies"] = [one.bookie_id + " (down)" * (one.state == "down") for one in found.bookies]
+    values["offloaded"] = found.offloaded or ""
     values |= {f"cluster {one.cluster}": _of_peer(one) for one in found.peers}
     record(values)
     if found.state in ("stored", "deleted"):
