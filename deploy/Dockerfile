@@ -11,7 +11,7 @@ RUN apt-get update \
     && groupadd --gid 1000 magnetar \
     && useradd --uid 1000 --gid 1000 --home-dir /data --no-create-home magnetar \
     && install --directory --owner=1000 --group=1000 \
-        /data /secrets /disks /disks/1 /disks/2 /disks/3 /disks/more
+        /data /secrets /objects /disks /disks/1 /disks/2 /disks/3 /disks/more
 
 # Sets the file modes, which a checkout may have lost.
 FROM python AS scripts
@@ -41,7 +41,7 @@ WORKDIR /source
 # The libraries come first, so that a change of the source does not install them again.
 COPY pyproject.toml constraints.txt ./
 RUN python3 -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; \
-print(*p["dependencies"], *p["optional-dependencies"]["server"], sep="\n")' >/requirements.txt \
+x = p["optional-dependencies"]; print(*p["dependencies"], *x["server"], *x["s3"], sep="\n")' >/requirements.txt \
     && pip install --target /opt/magnetar --requirement /requirements.txt --constraint constraints.txt
 COPY . .
 RUN pip install --target /opt/magnetar --no-deps --upgrade . && chmod -R a+rX /opt/magnetar

@@ -140,7 +140,18 @@ services:
       MAGNETAR_BROKER_TOKEN_KEY: /secrets/token.key
       MAGNETAR_BROKER_SECRETS_KEY: /secrets/secrets.key
       MAGNETAR_BROKER_METADATA_CREDENTIALS: /secrets/metadata.login
-    volumes: ["secrets:/secrets:ro"]
+      # Set in .env: /objects or s3://BUCKET/PREFIX, and files in /secrets. See README.md.
+      MAGNETAR_OBJECT_STORE:
+      MAGNETAR_OBJECT_STORE_ENDPOINT:
+      MAGNETAR_OBJECT_STORE_REGION:
+      MAGNETAR_OBJECT_STORE_CREDENTIALS:
+      MAGNETAR_OBJECT_STORE_TRUST_CERTS:
+      MAGNETAR_BACKUP_STORE:
+      MAGNETAR_BACKUP_STORE_ENDPOINT:
+      MAGNETAR_BACKUP_STORE_REGION:
+      MAGNETAR_BACKUP_STORE_CREDENTIALS:
+      MAGNETAR_BACKUP_STORE_TRUST_CERTS:
+    volumes: ["secrets:/secrets:ro", "objects:/objects"]
     depends_on:
       <<: *after-zookeeper
       bookie: { condition: service_started }
@@ -192,5 +203,6 @@ volumes:
   bookie-2:
   bookie-3:
   more-bookies:
+  objects:
   prometheus:
   grafana:

@@ -56,6 +56,22 @@ externalAccess:
 # release may be a running cluster under Argo CD.
 restrictAccess: auto
 
+# Where brokers offload ledgers to: a bucket, or a volume that they all mount. Off while url and existingClaim are empty.
+objectStore:
+  url: "" # s3://BUCKET/PREFIX
+  endpoint: "" # of a server other than AWS; for a private authority, set AWS_CA_BUNDLE in broker.env
+  region: ""
+  credentialsSecret: "" # a Secret whose key `credentials` is a file like ~/.aws/credentials; if empty, the AWS role is used
+  existingClaim: "" # instead of url: a PersistentVolumeClaim with the access mode ReadWriteMany
+# The same for backups, which by default go to objectStore.
+backupStore: { url: "", endpoint: "", region: "", credentialsSecret: "", existingClaim: "" }
+
+# The brokers' service account, for an AWS role. With annotations, such as eks.amazonaws.com/role-arn, the chart creates it,
+# by default as RELEASE-broker. A name alone selects an existing one.
+brokerServiceAccount:
+  name: ""
+  annotations: {}
+
 # A Secret with a `token` of the role `prometheus` creates a PodMonitor for the Prometheus Operator.
 podMonitor:
   tokenSecret: ""

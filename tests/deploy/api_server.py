@@ -13,7 +13,7 @@ from demo.ports import LOOPBACK
 from tests.deploy.pods import Object
 
 KINDS = {
-    "v1": {"services": "Service", "secrets": "Secret"},
+    "v1": {"services": "Service", "secrets": "Secret", "serviceaccounts": "ServiceAccount"},
     "apps/v1": {"statefulsets": "StatefulSet"},
     "policy/v1": {"poddisruptionbudgets": "PodDisruptionBudget"},
     "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy"},

@@ -7,6 +7,7 @@ import re
 import pytest
 import yaml
 
+from magnetar.cli.operating.store_options import STORE_OPTIONS
 from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
 
@@ -64,6 +65,14 @@ def test_data_is_in_named_volumes() -> None:
     assert set(mounted) == set(FILE["volumes"])
     assert all(name.endswith("secrets") for name in mounted if mounted.count(name) > 1)
     assert "\nVOLUME" not in (DEPLOY / "Dockerfile").read_text()
+
+
+def test_the_brokers_take_every_option_of_a_store_and_share_a_folder_that_they_own() -> None:
+    broker, dockerfile = SERVICES["broker"], (DEPLOY / "Dockerfile").read_text()
+
+    assert {broker["environment"][f"MAGNETAR_{x.name.upper()}"] for x in STORE_OPTIONS} == {None}
+    assert "objects:/objects" in broker["volumes"]
+    assert " /objects " in dockerfile and '["s3"]' in dockerfile
 
 
 def test_the_project_has_a_name_of_its_own() -> None:

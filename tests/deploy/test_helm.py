@@ -25,6 +25,9 @@ EVERYTHING = (
     "tlsSecret=tls,existingSecret=own,antiAffinity=preferred,externalAccess.host=gate,"
     "externalAccess.protocols=true,"
     "podMonitor.tokenSecret=scrape,image.registry=registry.example.com/,image.pullSecrets={a,b},"
+    "objectStore.url=s3://b/p,objectStore.endpoint=https://s3.example.com,objectStore.region=eu,"
+    "objectStore.credentialsSecret=keys,backupStore.existingClaim=shared,"
+    "brokerServiceAccount.annotations.role=arn,"
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
     "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists,"
     "pulsarPort=6655,listenHost=::,runAsUser=auto,superuser=root,zookeeper.podAnnotations.team=data,"
@@ -133,6 +136,8 @@ def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
         "brokers=3",
         "runAsUser=0",
         "broker.env[0].value=nameless",
+        "objectStore.url=/not/shared",
+        "objectStore.url=s3://id:secret@bucket",
     ],
 )
 def test_a_wrong_value_is_refused(value: str) -> None:
@@ -187,6 +192,47 @@ def test_values_reach_the_pods_of_their_role_only() -> None:
         assert "--superuser=admin" not in container["args"]
 
 
+def test_only_the_brokers_get_the_object_stores_and_the_service_account() -> None:
+    pods = pods_of(EVERYTHING)
+    pod = pods.pop("broker")["spec"]
+    [broker] = pod["containers"]
+    [account] = of_kind(render(EVERYTHING), "ServiceAccount")
+    volumes = {one["name"]: one for one in pod["volumes"]}
+    mounted = {one["mountPath"]: volumes[one["name"]] for one in broker["volumeMounts"]}
+
+    assert {x["name"]: x["value"] for x in broker["env"] if "STORE" in x["name"]} == {
+        "MAGNETAR_OBJECT_STORE": "s3://b/p",
+        "MAGNETAR_OBJECT_STORE_ENDPOINT": "https://s3.example.com",
+        "MAGNETAR_OBJECT_STORE_REGION": "eu",
+        "MAGNETAR_OBJECT_STORE_CREDENTIALS": "/object-store/credentials",
+        "MAGNETAR_BACKUP_STORE": "/backup-store",
+    }
+    assert mounted["/object-store"]["secret"] == {"secretName": "keys"}
+    assert mounted["/backup-store"]["persistentVolumeClaim"] == {"claimName": "shared"}
+    assert pod["serviceAccountName"] == account["metadata"]["name"] == "demo-broker"
+    assert account["metadata"]["annotations"] == {"role": "arn"}
+    assert not re.search("STORE|-store|serviceAccountName", str([pods, pods_of("")]))
+
+
+def test_a_service_account_without_annotations_is_an_existing_one() -> None:
+    values = "brokerServiceAccount.name=own"
+
+    assert pods_of(values)["broker"]["spec"]["serviceAccountName"] == "own"
+    assert not of_kind(render(values), "ServiceAccount")
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ("objectStore.url=s3://b,objectStore.existingClaim=c", "keep one"),
+        ("backupStore.credentialsSecret=keys", "but no url"),
+    ],
+)
+def test_a_store_is_one_bucket_or_one_volume(values: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        render(values)
+
+
 @pytest.mark.parametrize(
     ("values", "user"), [("", 1000), ("runAsUser=1000660000", 1000660000), ("runAsUser=auto", None)]
 )
@@ -200,6 +246,7 @@ def test_the_user_can_be_chosen_or_left_to_the_platform(values: str, user: int |
 def test_values_that_an_older_release_lacks_have_their_defaults() -> None:
     lists = ("env", "volumes", "volumeMounts", "podAnnotations", "topologySpreadConstraints")
     missing = ["listenHost", "runAsUser", "superuser", *(f"bookie.{name}" for name in lists)]
+    missing += ["objectStore", "backupStore", "brokerServiceAccount"]
 
     assert pods_of(",".join(f"{name}=null" for name in missing)) == pods_of("")
 

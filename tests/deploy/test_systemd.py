@@ -33,3 +33,11 @@ def test_instances_share_no_id_port_or_folder():
 
     assert len({*values, "6650", "8080", "3181", "8000"}) == len(values) + 4
     assert servers[0] == {"--id": "broker1-01", "--port": "6701", "--http-port": "8101"}
+
+
+def test_a_broker_starts_after_a_shared_folder_is_mounted_and_may_write_to_it():
+    for name in ("magnetar-broker.service", "magnetar-broker@.service"):
+        unit = (UNITS / name).read_text()
+
+        assert re.search(r"^After=.*remote-fs\.target", unit, re.MULTILINE)
+        assert not re.search(r"^(Requires|ProtectSystem|ReadOnly|Dynamic)", unit, re.MULTILINE)

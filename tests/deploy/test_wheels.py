@@ -36,6 +36,7 @@ def test_every_library_of_the_image_resolves_as_an_arm64_wheel(tmp_path):
             *(f"--platform={name}_aarch64" for name in platforms),
             *project["dependencies"],
             *project["optional-dependencies"]["server"],
+            *project["optional-dependencies"]["s3"],
         ],
         check=True,
     )

@@ -46,6 +46,9 @@ spec:
     spec:
       enableServiceLinks: false # their variables, such as MAGNETAR_BROKER_PORT, would set options
       automountServiceAccountToken: false
+      {{- with include "magnetar.serviceAccount" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -80,7 +83,7 @@ spec:
         {{- if and .Values.tlsSecret (ne .role "zookeeper") }}
         - { name: tls, secret: { secretName: {{ quote .Values.tlsSecret }} } }
         {{- end }}
-        {{- range $own.volumes }}
+        {{- range concat (include "magnetar.stores" . | fromJson).volumes ($own.volumes | default list) }}
         - {{ toJson . }}
         {{- end }}
 {{- end }}
@@ -88,6 +91,7 @@ spec:
 {{/* The fields common to all containers. The caller may continue `env`. */}}
 {{- define "magnetar.container" -}}
 {{- $own := index .Values .role }}
+{{- $stores := include "magnetar.stores" . | fromJson }}
 {{- $image := ternary "magnetar-zookeeper" "magnetar" (eq .role "zookeeper") -}}
 image: "{{ with .Values.image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $image }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -102,13 +106,13 @@ volumeMounts:
   {{- if $own.storage }}
   - { name: data, mountPath: /data }
   {{- end }}
-  {{- range $own.volumeMounts }}
+  {{- range concat $stores.volumeMounts ($own.volumeMounts | default list) }}
   - {{ toJson . }}
   {{- end }}
 env:
   - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
   - { name: MAGNETAR_METADATA, value: "zk://{{ include "magnetar.zookeepers" . | replace " " ":2181," }}:2181/magnetar" }
-  {{- range $own.env }}
+  {{- range concat $stores.env ($own.env | default list) }}
   - {{ toJson . }}
   {{- end }}
 {{- end }}

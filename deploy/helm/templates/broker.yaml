@@ -1,5 +1,14 @@
 {{- $protocols := include "magnetar.protocols" . | fromJsonArray }}
 {{- with dict "role" "broker" "Release" .Release "Values" .Values "Chart" .Chart }}
+{{- if (.Values.brokerServiceAccount).annotations }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "magnetar.serviceAccount" . | quote }}
+  labels: {{ include "magnetar.labels" . }}
+  annotations: {{ toJson .Values.brokerServiceAccount.annotations }}
+---
+{{- end }}
 {{ include "magnetar.statefulSet" . }}
       initContainers: {{- include "magnetar.initialize" . | nindent 8 }}
       containers:
