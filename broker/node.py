@@ -25,6 +25,7 @@ from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
 from broker.protocols.handler import HandlerContext, ProtocolHandler
 from broker.protocols.http.server import BrokerHttp
+from broker.protocols.rpc.administration.backup_calls import send_cut
 from broker.protocols.rpc.administration.balance_calls import GrpcPeer
 from broker.protocols.rpc.administration.group_calls import send_offsets, send_position
 from broker.protocols.rpc.administration.peers import Peers
@@ -269,6 +270,7 @@ class BrokerNode:
             send_offsets=partial(send_offsets, self._peers),
             send_position=partial(send_position, self._peers),
             send_step=partial(send_step, self._peers),
+            send_cut=partial(send_cut, self._peers),
             open_link=partial(GrpcStream, self._peers),
             dialer=SdkDialer(self._peer_links),
             object_store=self._object_store,

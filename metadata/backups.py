@@ -14,6 +14,7 @@ from magnetar.errors import (
     ConnectionLoss,
     NotFound,
     ResourceInUse,
+    ResourceNotFound,
     SessionExpired,
 )
 from magnetar.ids import LedgerId
@@ -33,10 +34,11 @@ class BackupState(StrEnum):
     DELETING_OLD = "deleting_old"
     COMPLETE = "complete"
     FAILED = "failed"
+    CANCELLED = "cancelled"
 
     @property
     def has_ended(self) -> bool:
-        return self in (BackupState.COMPLETE, BackupState.FAILED)
+        return self in (BackupState.COMPLETE, BackupState.FAILED, BackupState.CANCELLED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +132,7 @@ class Backups:
         record = await self._read()
         if (latest := record.latest) is None or latest.state.has_ended:
             return record
-        if await _value(self._store, paths.RUNNING_BACKUP) == _lock_value(latest.backup_id):
+        if await self._has_lock(latest.backup_id):
             return record
         record = await self._read()  # it may have ended meanwhile
         if (now := record.latest) and now.backup_id == latest.backup_id and not now.state.has_ended:
@@ -173,7 +175,9 @@ class Backups:
         try:
             await self._store.create(paths.RUNNING_BACKUP, _lock_value(backup_id), ephemeral=True)
         except AlreadyExists:
-            raise ResourceInUse("another backup is running; wait until it has ended") from None
+            raise ResourceInUse(
+                "another backup is running; wait for its end, or run `magnetar backup cancel`"
+            ) from None
 
     async def confirm_lock(self, backup_id: str) -> None:
         """Raise SessionExpired unless this backup has had the lock all the time.
@@ -183,7 +187,7 @@ class Backups:
         for _ in range(MAX_ATTEMPTS):
             try:
                 found = await self._store.get(paths.RUNNING_BACKUP)
-                if found.value != _lock_value(backup_id):
+                if found.value not in _lock_values(backup_id):
                     break
                 await self._store.put(paths.RUNNING_BACKUP, found.value, found.version)
             except BadVersion:
@@ -197,13 +201,44 @@ class Backups:
 
     async def unlock(self, backup_id: str) -> None:
         """Release the lock if this backup has it."""
-        if await _value(self._store, paths.RUNNING_BACKUP) == _lock_value(backup_id):
+        if await self._has_lock(backup_id):
             with suppress(NotFound):
                 await delete_settled(self._store, paths.RUNNING_BACKUP)
 
+    async def cancel(self, backup_id: str = "") -> BackupProgress:
+        """Ask the running backup to stop, and return its progress. Raises ResourceNotFound.
 
-def _lock_value(backup_id: str) -> bytes:
-    return encode_record({"backup": backup_id})
+        The backup keeps the lock until it has stopped.
+        """
+        for _ in range(MAX_ATTEMPTS):
+            latest = (await self.read()).latest
+            if latest is None or latest.state.has_ended or backup_id not in ("", latest.backup_id):
+                named = f" with the id {backup_id!r:.100}" if backup_id else ""
+                raise ResourceNotFound(f"no backup{named} is running")
+            backup_id = latest.backup_id
+            with suppress(BadVersion, NotFound):
+                found = await self._store.get(paths.RUNNING_BACKUP)
+                if found.value in _lock_values(backup_id):
+                    value = _lock_value(backup_id, cancelled=True)
+                    await self._store.put(paths.RUNNING_BACKUP, value, found.version)
+                    return latest
+        raise ConnectionLoss("cannot cancel the backup: too many concurrent writers; try again")
+
+    async def is_cancelled(self, backup_id: str) -> bool:
+        """Return whether the backup was asked to stop."""
+        value = await _value(self._store, paths.RUNNING_BACKUP)
+        return value == _lock_value(backup_id, cancelled=True)
+
+    async def _has_lock(self, backup_id: str) -> bool:
+        return await _value(self._store, paths.RUNNING_BACKUP) in _lock_values(backup_id)
+
+
+def _lock_value(backup_id: str, cancelled: bool = False) -> bytes:
+    return encode_record({"backup": backup_id, "cancelled": cancelled})
+
+
+def _lock_values(backup_id: str) -> tuple[bytes, bytes]:
+    return _lock_value(backup_id), _lock_value(backup_id, cancelled=True)
 
 
 class DeferredLedgers:

@@ -81,10 +81,14 @@ def _command(context: Any, level: int, omitted: set[str]) -> Iterator[str]:
     yield from ("", f"{'#' * level} {context.command_path}")
     for paragraph in filter(str.strip, text.split("\n\n")):
         yield from ("", _escaped(paragraph))
-    if hasattr(command, "commands"):
-        for name in command.commands:
-            yield from _command(_child(context, name), level + 1, omitted)
-        return
+    if not hasattr(command, "commands") or command.invoke_without_command:
+        yield from _usage(context, examples, omitted)
+    for name in getattr(command, "commands", ()):
+        yield from _command(_child(context, name), level + 1, omitted)
+
+
+def _usage(context: Any, examples: str, omitted: set[str]) -> Iterator[str]:
+    command = context.command
     arguments = [_placeholder(one) for one in command.params if one.param_type_name == "argument"]
     yield from ("", "    " + " ".join([context.command_path, "[OPTIONS]", *arguments]))
     if examples.strip():

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from magnetar.setting import setting
+
+MAX_PAUSE_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +25,7 @@ class BackupLimits:
     max_pause_s: float = setting(
         2.0,
         0.1,
-        30.0,
+        MAX_PAUSE_S,
         "Maximum time for which a backup delays acknowledgements, to fix its moment. If that takes"
         " longer, it tries again.",
     )

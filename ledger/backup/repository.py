@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from hashlib import sha256
 from typing import Final
 
@@ -28,6 +28,7 @@ from ledger.backup.manifest import (
 )
 from ledger.offload.layout import ObjectDamaged, ObjectIndex
 from ledger.offload.transfer import LedgerObject, Pace, unpaced, within
+from magnetar.admin.backup_values import BackupList, StoredBackup
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported
 from magnetar.ids import LedgerId
@@ -47,6 +48,12 @@ class Listing:
 
     backups: tuple[Summary, ...]
     unreadable: tuple[str, ...]
+
+    def described(self, location: str) -> BackupList:
+        """Convert the listing to the SDK's type."""
+        names = [one.name for one in fields(StoredBackup)]
+        rows = (StoredBackup(*(getattr(one, name) for name in names)) for one in self.backups)
+        return BackupList(location, tuple(rows), self.unreadable)
 
 
 class BackupRepository:

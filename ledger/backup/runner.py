@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -22,6 +22,7 @@ from ledger.driver import LedgerStore
 from ledger.offload.limits import OffloadLimits
 from ledger.offload.store import OffloadStore
 from ledger.repair.throttle import Throttle
+from magnetar.admin.backups import check_keep
 from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyClosed,
@@ -102,8 +103,7 @@ class BackupRunner:
         newest backups remain after a success. Raises NotSupported, ResourceInUse or MetadataError.
         """
         context, repository = self._context, self.repository()
-        if keep < 0:
-            raise InvalidArgument(f"the number of backups to keep must not be negative, not {keep}")
+        check_keep(keep)
         if context.level() < BACKUPS:
             raise NotSupported(
                 "cannot make a backup during an upgrade; try again ten minutes after all brokers"
@@ -136,6 +136,10 @@ async def _delete_deferred(ledgers: LedgerStore) -> None:
         _log.info("deleting the ledgers that waited for a backup was postponed: %s", error)
 
 
+class _Cancelled(Exception):
+    """An operator has cancelled the backup."""
+
+
 class _Job:
     def __init__(
         self,
@@ -157,6 +161,7 @@ class _Job:
         self._id = f"{started:%Y%m%d-%H%M%S}-{context.random.getrandbits(24):06x}"
         self._confirm_lock = partial(records.confirm_lock, self._id)
         self._copier: Copier | None = None
+        self._cancellation: asyncio.Timeout | None = None
         self._retrying = ""
         """The error of a step that is being retried."""
         self.progress = BackupProgress(
@@ -191,6 +196,9 @@ class _Job:
             await self._back_up()
             self._change(state=BackupState.COMPLETE)
             _log.info("backup %s is complete", self._id)
+        except _Cancelled:
+            self._change(state=BackupState.CANCELLED)
+            _log.info("backup %s was cancelled", self._id)
         except Exception as error:
             is_defect = not isinstance(error, MagnetarError)
             _log.error("backup %s failed: %s", self._id, error, exc_info=is_defect)
@@ -204,7 +212,36 @@ class _Job:
         except MagnetarError as error:
             _log.warning("the result of backup %s was not stored: %s", self._id, error)
 
+    @asynccontextmanager
+    async def _cancellable(self) -> AsyncIterator[None]:
+        """Let `_report` interrupt the block, which then raises _Cancelled."""
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._cancellation = scope
+                yield
+        except TimeoutError:
+            if scope.expired():
+                raise _Cancelled from None
+            raise
+        finally:
+            self._cancellation = None
+
     async def _back_up(self) -> None:
+        async with self._cancellable():
+            manifest, summary = await self._copy()
+        await self._retried(self._confirm_lock)
+        await self._retried(partial(self._repository.write_summary, summary))
+        if lost := [one for one in manifest.ledgers if one.lost]:
+            self._change(
+                error=f"it lacks {len(lost):,} ledgers that the cluster has lost, such as"
+                f" {lost[0].ledger_id} of {lost[0].topic}: {lost[0].lost}. No older backup"
+                " was deleted"
+            )
+        elif self._keep:
+            await self._delete_old(summary)
+
+    async def _copy(self) -> tuple[Manifest, Summary]:
+        """Store everything but the summary."""
         repository, series = self._repository, self._series
         earlier = await repository.list(series)  # not retried, so that a wrong set-up fails at once
         cut = await self._cut()
@@ -242,16 +279,7 @@ class _Job:
             manifest_bytes=size_bytes,
             manifest_sha256=checksum,
         )
-        await self._retried(self._confirm_lock)
-        await self._retried(partial(repository.write_summary, summary))
-        if lost := [one for one in manifest.ledgers if one.lost]:
-            self._change(
-                error=f"the backup lacks {len(lost):,} ledgers that the cluster has lost, such as"
-                f" {lost[0].ledger_id} of {lost[0].topic}: {lost[0].lost}. No older backup"
-                " was deleted"
-            )
-        elif self._keep:
-            await self._delete_old(summary)
+        return manifest, summary
 
     async def _cut(self) -> Cut:
         context = self._context
@@ -322,7 +350,10 @@ class _Job:
             return await self._repository.delete_except(self._series, kept, self._confirm_lock)
 
         try:
-            self._change(deleted_backups=await self._retried(delete))
+            async with self._cancellable():
+                self._change(deleted_backups=await self._retried(delete))
+        except _Cancelled:
+            self._change(error="older backups were not all deleted, because it was cancelled")
         except MagnetarError as error:
             self._change(error=f"older backups were not all deleted: {error}")
 
@@ -358,6 +389,10 @@ class _Job:
             self._change()
             with suppress(MagnetarError):
                 await self._records.write(replace(self.progress, error=self._retrying))
+            with suppress(MagnetarError):
+                is_cancelled = await self._records.is_cancelled(self._id)
+                if is_cancelled and (scope := self._cancellation) and not scope.expired():
+                    scope.reschedule(0)
 
     def _change(self, **changes: Any) -> None:
         uploaded_bytes = 0 if self._copier is None else self._copier.uploaded_bytes

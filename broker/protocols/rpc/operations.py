@@ -195,4 +195,9 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "ListUnclaimed": "ledgers.list",
     "AdoptLedgers": "ledgers.adopt",
     "DropLedgers": "ledgers.drop",
+    "StartBackup": "backups.start",
+    "GetBackupStatus": "backups.list",
+    "CancelBackup": "backups.cancel",
+    "ListBackups": "backups.list",
+    "StepBackup": "topics.operate",
 }

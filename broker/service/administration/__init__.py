@@ -35,6 +35,7 @@ Modules, in reading order:
 - `clients`: connections, refusals, and the permissions of users
 - `schemas`: lists the schemas of all namespaces, and shows and compares their versions
 - `other_brokers`: asks all other brokers through the SDK
+- `backups`: starts, shows and cancels backups
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
 - `listing`: splits topic lists into pages
 - `paging`: searches, sorts and pages the lists that span all brokers

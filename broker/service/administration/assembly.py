@@ -18,6 +18,7 @@ from broker.access.rules import (
 from broker.api.requests import SYSTEM
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
+from broker.service.administration.backups import BackupAdministration
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.clients.access import AccessAdministration
 from broker.service.administration.clients.connections import ConnectionAdministration
@@ -172,6 +173,7 @@ def administration_of(
         sharing,
         Failover(broker, tenants, users, topics.topics, sharing, links.transport),
         UnclaimedAdministration(store, broker.ledgers, broker.catalog, broker.resolver),
+        BackupAdministration(broker),
         broker.balancer,
         subscribing,
         Patterns(store, broker.topic_subscriptions, clock),

@@ -19,6 +19,7 @@ from broker.features.transactions.router import TransactionRouter
 from broker.peers.sharing import Sharing
 from broker.schemas.confluent.subjects import SubjectContext
 from broker.schemas.registry import SchemaRegistry
+from broker.service.administration.backups import BackupAdministration
 from broker.service.administration.clients.access import AccessAdministration
 from broker.service.administration.clients.connections import ConnectionAdministration
 from broker.service.administration.cluster_view import ClusterView
@@ -87,6 +88,7 @@ class AdministrationApi:
     sharing: Sharing
     failover: Failover
     unclaimed: UnclaimedAdministration
+    backups: BackupAdministration
     balancer: Balancer
     subscribing: Subscribing
     patterns: Patterns

@@ -27,6 +27,7 @@ Modules:
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
+- `backups`, `backup_values`: backups of the whole cluster.
 - `values`, `topic_values`, `schedule_values`, `inspection_values`, `exchange_values`: the result
   types, which brokers use too.
 - `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.

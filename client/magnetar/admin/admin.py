@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.access import Access
 from magnetar.admin.acls import Acls
+from magnetar.admin.backups import Backups
 from magnetar.admin.cluster import Bookies, Brokers
 from magnetar.admin.clusters import Clusters
 from magnetar.admin.codec import read
@@ -62,6 +63,7 @@ class Admin:
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
         ledgers: Ledgers that are missing from the metadata after a backup was restored.
+        backups: Backups of the whole cluster.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -88,6 +90,7 @@ class Admin:
         self.brokers = Brokers(transport)
         self.bookies = Bookies(transport)
         self.ledgers = Ledgers(transport)
+        self.backups = Backups(transport)
 
     async def diagnose(self, topic: str = "") -> tuple[Finding, ...]:
         """Find the problems of the cluster, as `magnetar doctor` does.

@@ -9,6 +9,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 from magnetar.admin import admin as asynchronous
 from magnetar.admin.access import Access as AsyncAccess
 from magnetar.admin.acls import Acls as AsyncAcls
+from magnetar.admin.backups import Backups as AsyncBackups
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
 from magnetar.admin.clusters import Clusters as AsyncClusters
@@ -318,6 +319,15 @@ class Ledgers(_Blocking[AsyncLedgers]):
     drop = _blocking(AsyncLedgers.drop)
 
 
+class Backups(_Blocking[AsyncBackups]):
+    """The blocking version of `magnetar.admin.backups.Backups`."""
+
+    start = _blocking(AsyncBackups.start)
+    status = _blocking(AsyncBackups.status)
+    cancel = _blocking(AsyncBackups.cancel)
+    list = _blocking(AsyncBackups.list)
+
+
 class Admin(_Blocking[asynchronous.Admin]):
     """The blocking version of `magnetar.admin.admin.Admin`, with the same groups of calls."""
 
@@ -347,3 +357,4 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.brokers = Brokers(admin.brokers, run)
         self.bookies = Bookies(admin.bookies, run)
         self.ledgers = Ledgers(admin.ledgers, run)
+        self.backups = Backups(admin.backups, run)

@@ -55,6 +55,8 @@ READS = frozenset(
         "ListBrokers",
         "ListBookies",
         "ListUnclaimed",
+        "GetBackupStatus",
+        "ListBackups",
         "WhySpace",
         "ListScheduled",
         "CountScheduled",

@@ -29,7 +29,7 @@ from magnetar.cli.messaging import (
     trace,
     worker,
 )
-from magnetar.cli.operating import config, doctor, ledger_tools, token, users
+from magnetar.cli.operating import backup, config, doctor, ledger_tools, token, users
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
@@ -171,6 +171,7 @@ app.add_typer(dlq.app, name="dlq")
 app.add_typer(exchanges.app, name="exchanges")
 app.add_typer(perf.app, name="perf")
 app.command("doctor")(doctor.doctor)
+app.add_typer(backup.app, name="backup")
 app.add_typer(admin.app, name="admin")
 app.add_typer(config.app, name="config")
 app.add_typer(contexts.app, name="context")

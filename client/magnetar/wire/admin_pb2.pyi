@@ -9218,6 +9218,326 @@ class ListBookiesReply(_message.Message):
 Global___ListBookiesReply: _TypeAlias = ListBookiesReply  # noqa: Y015
 
 @_typing.final
+class BackupsRequest(_message.Message):
+    """--- backups"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupsRequest: _TypeAlias = BackupsRequest  # noqa: Y015
+
+@_typing.final
+class StartBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FULL_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    full: _builtins.bool
+    """Share no object with earlier backups."""
+    keep: _builtins.int
+    """After a success, delete all but so many backups. 0 keeps all."""
+    def __init__(
+        self,
+        *,
+        full: _builtins.bool = ...,
+        keep: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["full", b"full", "keep", b"keep"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartBackupRequest: _TypeAlias = StartBackupRequest  # noqa: Y015
+
+@_typing.final
+class CancelBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    backup_id: _builtins.str
+    """Empty means the one that is running."""
+    def __init__(
+        self,
+        *,
+        backup_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelBackupRequest: _TypeAlias = CancelBackupRequest  # noqa: Y015
+
+@_typing.final
+class BackupRun(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    STARTED_MS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    MOMENT_MS_FIELD_NUMBER: _builtins.int
+    PAUSED_MS_FIELD_NUMBER: _builtins.int
+    ENDED_MS_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    LEDGERS_FIELD_NUMBER: _builtins.int
+    COPIED_LEDGERS_FIELD_NUMBER: _builtins.int
+    LOST_LEDGERS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    UPLOADED_BYTES_FIELD_NUMBER: _builtins.int
+    DELETED_BACKUPS_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    backup_id: _builtins.str
+    broker_id: _builtins.str
+    location: _builtins.str
+    started_ms: _builtins.int
+    state: _builtins.str
+    """reading_metadata, copying, deleting_old, complete, failed or cancelled."""
+    moment_ms: _builtins.int
+    """The time that the backup stands for."""
+    paused_ms: _builtins.int
+    ended_ms: _builtins.int
+    topics: _builtins.int
+    ledgers: _builtins.int
+    copied_ledgers: _builtins.int
+    lost_ledgers: _builtins.int
+    size_bytes: _builtins.int
+    uploaded_bytes: _builtins.int
+    deleted_backups: _builtins.int
+    error: _builtins.str
+    def __init__(
+        self,
+        *,
+        backup_id: _builtins.str = ...,
+        broker_id: _builtins.str = ...,
+        location: _builtins.str = ...,
+        started_ms: _builtins.int = ...,
+        state: _builtins.str = ...,
+        moment_ms: _builtins.int = ...,
+        paused_ms: _builtins.int = ...,
+        ended_ms: _builtins.int = ...,
+        topics: _builtins.int = ...,
+        ledgers: _builtins.int = ...,
+        copied_ledgers: _builtins.int = ...,
+        lost_ledgers: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        uploaded_bytes: _builtins.int = ...,
+        deleted_backups: _builtins.int = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "broker_id", b"broker_id", "copied_ledgers", b"copied_ledgers", "deleted_backups", b"deleted_backups", "ended_ms", b"ended_ms", "error", b"error", "ledgers", b"ledgers", "location", b"location", "lost_ledgers", b"lost_ledgers", "moment_ms", b"moment_ms", "paused_ms", b"paused_ms", "size_bytes", b"size_bytes", "started_ms", b"started_ms", "state", b"state", "topics", b"topics", "uploaded_bytes", b"uploaded_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupRun: _TypeAlias = BackupRun  # noqa: Y015
+
+@_typing.final
+class BackupReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def backup(self) -> Global___BackupRun: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        backup: Global___BackupRun | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "error", b"error"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupReply: _TypeAlias = BackupReply  # noqa: Y015
+
+@_typing.final
+class BackupStatusReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    LATEST_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def latest(self) -> Global___BackupRun: ...
+    @_builtins.property
+    def complete(self) -> Global___BackupRun: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        latest: Global___BackupRun | None = ...,
+        complete: Global___BackupRun | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "error", b"error", "latest", b"latest"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "error", b"error", "latest", b"latest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupStatusReply: _TypeAlias = BackupStatusReply  # noqa: Y015
+
+@_typing.final
+class StoredBackup(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    SERIES_FIELD_NUMBER: _builtins.int
+    MOMENT_MS_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    LEDGERS_FIELD_NUMBER: _builtins.int
+    LOST_LEDGERS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    UPLOADED_BYTES_FIELD_NUMBER: _builtins.int
+    backup_id: _builtins.str
+    series: _builtins.str
+    moment_ms: _builtins.int
+    topics: _builtins.int
+    ledgers: _builtins.int
+    lost_ledgers: _builtins.int
+    size_bytes: _builtins.int
+    uploaded_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        backup_id: _builtins.str = ...,
+        series: _builtins.str = ...,
+        moment_ms: _builtins.int = ...,
+        topics: _builtins.int = ...,
+        ledgers: _builtins.int = ...,
+        lost_ledgers: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        uploaded_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "ledgers", b"ledgers", "lost_ledgers", b"lost_ledgers", "moment_ms", b"moment_ms", "series", b"series", "size_bytes", b"size_bytes", "topics", b"topics", "uploaded_bytes", b"uploaded_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StoredBackup: _TypeAlias = StoredBackup  # noqa: Y015
+
+@_typing.final
+class ListBackupsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    UNREADABLE_FIELD_NUMBER: _builtins.int
+    location: _builtins.str
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredBackup]: ...
+    @_builtins.property
+    def unreadable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        location: _builtins.str = ...,
+        backups: _abc.Iterable[Global___StoredBackup] | None = ...,
+        unreadable: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "error", b"error", "location", b"location", "unreadable", b"unreadable"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListBackupsReply: _TypeAlias = ListBackupsReply  # noqa: Y015
+
+@_typing.final
+class StepBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CUT_ID_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    ATTEMPT_FIELD_NUMBER: _builtins.int
+    MAX_PAUSE_MS_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    cut_id: _builtins.str
+    step: _builtins.int
+    """1 track, 2 report changes, 3 pause, 4 resume, 5 end."""
+    attempt: _builtins.int
+    max_pause_ms: _builtins.int
+    forwarded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        cut_id: _builtins.str = ...,
+        step: _builtins.int = ...,
+        attempt: _builtins.int = ...,
+        max_pause_ms: _builtins.int = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "cut_id", b"cut_id", "forwarded", b"forwarded", "max_pause_ms", b"max_pause_ms", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StepBackupRequest: _TypeAlias = StepBackupRequest  # noqa: Y015
+
+@_typing.final
+class StepBackupReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    CHANGED_PATHS_FIELD_NUMBER: _builtins.int
+    LEDGER_IDS_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def changed_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Each change is reported once."""
+
+    @_builtins.property
+    def ledger_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The ledgers that the broker is writing."""
+
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The number of confirmed entries in each of them."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        changed_paths: _abc.Iterable[_builtins.str] | None = ...,
+        ledger_ids: _abc.Iterable[_builtins.int] | None = ...,
+        entries: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_paths", b"changed_paths", "entries", b"entries", "error", b"error", "ledger_ids", b"ledger_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StepBackupReply: _TypeAlias = StepBackupReply  # noqa: Y015
+
+@_typing.final
 class ListUnclaimedRequest(_message.Message):
     """--- unclaimed ledgers"""
 

@@ -829,6 +829,31 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.StartBackup = channel.unary_unary(
+                '/magnetar.v1.Admin/StartBackup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.StartBackupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
+        self.GetBackupStatus = channel.unary_unary(
+                '/magnetar.v1.Admin/GetBackupStatus',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupStatusReply.FromString,
+                _registered_method=True)
+        self.CancelBackup = channel.unary_unary(
+                '/magnetar.v1.Admin/CancelBackup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.CancelBackupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
+        self.ListBackups = channel.unary_unary(
+                '/magnetar.v1.Admin/ListBackups',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.FromString,
+                _registered_method=True)
+        self.StepBackup = channel.unary_unary(
+                '/magnetar.v1.Admin/StepBackup',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.StepBackupRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.StepBackupReply.FromString,
+                _registered_method=True)
 
 
 class AdminServicer:
@@ -1856,6 +1881,38 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StartBackup(self, request, context):
+        """Starts a backup at this broker, and returns when it has begun.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetBackupStatus(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelBackup(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackups(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StepBackup(self, request, context):
+        """Between brokers: a step of a backup's cut. It must not be retried.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -2653,6 +2710,31 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.DropLedgers,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'StartBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartBackup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.StartBackupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'GetBackupStatus': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetBackupStatus,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BackupStatusReply.SerializeToString,
+            ),
+            'CancelBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelBackup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.CancelBackupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'ListBackups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackups,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.SerializeToString,
+            ),
+            'StepBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.StepBackup,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.StepBackupRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.StepBackupReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -6948,6 +7030,141 @@ class Admin:
             '/magnetar.v1.Admin/DropLedgers',
             magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/StartBackup',
+            magnetar_dot_wire_dot_admin__pb2.StartBackupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetBackupStatus(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetBackupStatus',
+            magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BackupStatusReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/CancelBackup',
+            magnetar_dot_wire_dot_admin__pb2.CancelBackupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListBackups',
+            magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StepBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/StepBackup',
+            magnetar_dot_wire_dot_admin__pb2.StepBackupRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.StepBackupReply.FromString,
             options,
             channel_credentials,
             insecure,

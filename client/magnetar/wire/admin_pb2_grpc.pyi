@@ -265,6 +265,13 @@ class AdminStub:
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]
     DropLedgers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DropLedgersRequest, _admin_pb2.CountReply]
+    StartBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.BackupReply]
+    """Starts a backup at this broker, and returns when it has begun."""
+    GetBackupStatus: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]
+    CancelBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelBackupRequest, _admin_pb2.BackupReply]
+    ListBackups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.ListBackupsReply]
+    StepBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StepBackupRequest, _admin_pb2.StepBackupReply]
+    """Between brokers: a step of a backup's cut. It must not be retried."""
 
 @_typing.type_check_only
 class AdminAsyncStub(AdminStub):
@@ -499,6 +506,13 @@ class AdminAsyncStub(AdminStub):
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     DropLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.DropLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    StartBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.BackupReply]  # type: ignore[assignment]
+    """Starts a backup at this broker, and returns when it has begun."""
+    GetBackupStatus: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]  # type: ignore[assignment]
+    CancelBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelBackupRequest, _admin_pb2.BackupReply]  # type: ignore[assignment]
+    ListBackups: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.ListBackupsReply]  # type: ignore[assignment]
+    StepBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StepBackupRequest, _admin_pb2.StepBackupReply]  # type: ignore[assignment]
+    """Between brokers: a step of a backup's cut. It must not be retried."""
 
 class AdminServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -1684,5 +1698,42 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.DropLedgersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def StartBackup(
+        self,
+        request: _admin_pb2.StartBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BackupReply, _abc.Awaitable[_admin_pb2.BackupReply]]:
+        """Starts a backup at this broker, and returns when it has begun."""
+
+    @_abc_1.abstractmethod
+    def GetBackupStatus(
+        self,
+        request: _admin_pb2.BackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BackupStatusReply, _abc.Awaitable[_admin_pb2.BackupStatusReply]]: ...
+
+    @_abc_1.abstractmethod
+    def CancelBackup(
+        self,
+        request: _admin_pb2.CancelBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BackupReply, _abc.Awaitable[_admin_pb2.BackupReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBackups(
+        self,
+        request: _admin_pb2.BackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ListBackupsReply, _abc.Awaitable[_admin_pb2.ListBackupsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def StepBackup(
+        self,
+        request: _admin_pb2.StepBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.StepBackupReply, _abc.Awaitable[_admin_pb2.StepBackupReply]]:
+        """Between brokers: a step of a backup's cut. It must not be retried."""
 
 def add_AdminServicer_to_server(servicer: AdminServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -14,6 +14,7 @@
 - `group_calls`: the handlers for groups, and the call between brokers that copies their offsets
 - `group_inspection_calls`: the calls between brokers that list groups and find their lag
 - `transaction_calls`: lists and aborts transactions, and carries their steps between brokers
+- `backup_calls`: the handlers for backups, and the steps of a cut between brokers
 - `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
 - `peers`: forwards calls to other brokers
 """

@@ -16,6 +16,7 @@ from broker.access.rules import Resource
 from broker.api.requests import NotServing
 from broker.protocols.rpc.administration.access_calls import AccessCalls
 from broker.protocols.rpc.administration.acl_calls import AclCalls
+from broker.protocols.rpc.administration.backup_calls import BackupCalls
 from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.protocols.rpc.administration.cluster_calls import ClusterCalls
 from broker.protocols.rpc.administration.connection_calls import ConnectionCalls
@@ -61,6 +62,7 @@ CALL_GROUPS = (
     OperationCalls,
     InspectionCalls,
     UnclaimedCalls,
+    BackupCalls,
     UserCalls,
     SchemaCalls,
     ExchangeCalls,
@@ -85,16 +87,17 @@ UNAUDITED = frozenset(
         "MirrorOffsets",
         "PositionShareGroup",
         "StepTransaction",
+        "StepBackup",
         "DecideScheduled",
         "PublishToExchange",
     }
 )
 """The methods that change state but get no entry of their own in the audit log.
 
-ShareSettings logs its changes itself. PrepareOperation, ApplyOperation and PositionShareGroup are
-steps of calls that are already audited. TakeOverTopic is a step of a lookup. MirrorOffsets and
-StepTransaction are steps of a commit. PublishToExchange and DecideScheduled are left out like every
-publish.
+ShareSettings logs its changes itself. PrepareOperation, ApplyOperation, PositionShareGroup and
+StepBackup are steps of calls that are already audited. TakeOverTopic is a step of a lookup.
+MirrorOffsets and StepTransaction are steps of a commit. PublishToExchange and DecideScheduled are
+left out like every publish.
 """
 SECRET_FIELDS = frozenset(
     {

@@ -9,6 +9,8 @@ They import server code only when they run.
 - `store_options`: the options that name the object stores.
 - `config`: `magnetar config show`.
 - `doctor`: `magnetar doctor`.
+- `backup`: `magnetar backup`, with `status` and `cancel`.
+- `progress`: shows the progress of a long command.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
 - `offline_tools`: `bookie scan`, `metadata export` and `import`, and `cluster mark-restored`.

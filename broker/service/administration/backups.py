@@ -1,0 +1,52 @@
+"""Starts, shows and cancels backups. Any broker can run these operations."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from broker.access.context import require_principal
+from broker.service.broker import Broker
+from ledger.backup.participant import CutRequest, CutResponse
+from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus
+from magnetar.enums import AccessControlMode
+from magnetar.errors import Unauthorized
+from metadata.backups import BackupProgress
+
+
+class BackupAdministration:
+    """The operations of `magnetar.admin.backups.Backups`, and this broker's part in a cut."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._access = broker.access
+        self._runner = broker.parts.backups
+        self._participant = broker.parts.cut_participant
+
+    async def start(self, *, full: bool = False, keep: int = 0) -> BackupRun:
+        """Start a backup at this broker. Raises NotSupported or ResourceInUse."""
+        return _run(await self._runner.start(full=full, keep=keep))
+
+    async def status(self) -> BackupStatus:
+        record = await self._runner.records.read()
+        runs = (None if one is None else _run(one) for one in (record.latest, record.complete))
+        return BackupStatus(*runs)
+
+    async def cancel(self, backup_id: str = "") -> BackupRun:
+        """Ask the running backup to stop, at whichever broker. Raises ResourceNotFound."""
+        return _run(await self._runner.records.cancel(backup_id))
+
+    async def list(self) -> BackupList:
+        """List this cluster's series in this broker's store. Raises NotSupported."""
+        repository = self._runner.repository()
+        listing = await repository.list(await self._runner.series())
+        return listing.described(repository.objects.location)
+
+    async def step(self, request: CutRequest) -> CutResponse:
+        """Do a step of another broker's cut. Any other caller would take its changes away."""
+        is_enforced = self._access.mode is AccessControlMode.ENFORCE
+        if is_enforced and not require_principal().is_broker:
+            raise Unauthorized("only brokers take part in a backup's cut; use `magnetar backup`")
+        return await self._participant.handle(request)
+
+
+def _run(progress: BackupProgress) -> BackupRun:
+    return BackupRun(**asdict(progress) | {"state": progress.state.value})

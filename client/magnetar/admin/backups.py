@@ -1,0 +1,86 @@
+"""Backups of the whole cluster."""
+
+from __future__ import annotations
+
+from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus
+from magnetar.admin.codec import read
+from magnetar.admin.transport import Transport, invoke
+from magnetar.errors import InvalidArgument
+from magnetar.wire import admin_pb2 as pb
+
+MAX_KEEP = 1_000_000
+
+
+class Backups:
+    """Starts, shows and cancels backups, as `client.admin.backups`. It needs a superuser."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def start(self, *, full: bool = False, keep: int = 0) -> BackupRun:
+        """Start a backup of the metadata and all messages. Follow it with `status`.
+
+        Args:
+            full: Copy everything again, instead of sharing objects with earlier backups.
+            keep: After a success, delete all but so many of the newest backups. 0 keeps all.
+
+        Returns:
+            The backup, which has just begun.
+
+        Raises:
+            NotSupported: The broker has no store, or the cluster is being upgraded.
+            ResourceInUse: Another backup is running.
+        """
+        check_keep(keep)
+        request = pb.StartBackupRequest(full=full, keep=keep)
+        reply = await invoke(self._transport, "StartBackup", request, pb.BackupReply)
+        return read(BackupRun, reply.backup)
+
+    async def status(self) -> BackupStatus:
+        """Get the progress or the result of the last backup.
+
+        Returns:
+            The last backup, and the last complete one.
+        """
+        request = pb.BackupsRequest()
+        reply = await invoke(self._transport, "GetBackupStatus", request, pb.BackupStatusReply)
+        return read(BackupStatus, reply)
+
+    async def cancel(self, backup_id: str = "") -> BackupRun:
+        """Ask the running backup to stop. The next backup reuses what it has copied.
+
+        A backup that has already copied everything is still completed.
+
+        Args:
+            backup_id: Cancel only this backup. Empty means whichever is running.
+
+        Returns:
+            The backup, which ends shortly. `status` tells how.
+
+        Raises:
+            ResourceNotFound: No such backup is running.
+        """
+        request = pb.CancelBackupRequest(backup_id=backup_id)
+        reply = await invoke(self._transport, "CancelBackup", request, pb.BackupReply)
+        return read(BackupRun, reply.backup)
+
+    async def list(self) -> BackupList:
+        """List this cluster's backups in the brokers' store.
+
+        Returns:
+            The complete backups that were made since the cluster was created or restored.
+
+        Raises:
+            NotSupported: The broker has no store.
+        """
+        request = pb.BackupsRequest()
+        reply = await invoke(self._transport, "ListBackups", request, pb.ListBackupsReply)
+        return read(BackupList, reply)
+
+
+def check_keep(keep: int) -> None:
+    """Raise InvalidArgument unless this is a valid number of backups to keep."""
+    if not 0 <= keep <= MAX_KEEP:
+        raise InvalidArgument(
+            f"cannot keep {keep} backups; give a number from 1 to {MAX_KEEP:,}, or 0 to keep all"
+        )

@@ -1,0 +1,105 @@
+"""`magnetar backup`, against a broker in the SDK's own loop."""
+
+from __future__ import annotations
+
+import json
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from broker.node import BrokerNode
+from magnetar.admin.sync import Backups
+from magnetar.cli.app import app
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.folder_store import FolderStore
+from magnetar.runtime.object_store import ObjectStoreError
+from magnetar.sync import THREAD, Client
+from tests.broker.backing_up import BACKUP_LIMITS, ended
+from tests.broker.machine import machine
+
+
+@dataclass
+class Site:
+    node: BrokerNode
+    folder: Path
+
+    def run(self, *words):
+        return offline(*words, "--url", f"magnetar://{self.node.address}")
+
+
+def offline(*words):
+    return CliRunner().invoke(app, ["backup", *map(str, words)])
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    monkeypatch.setattr("magnetar.cli.operating.backup.POLL_S", 0.005)
+    monkeypatch.setattr("ledger.backup.runner.PROGRESS_INTERVAL_S", 0.005)
+    stack, folder = AsyncExitStack(), tmp_path / "my store"
+    folder.mkdir()
+
+    async def start():
+        made = await stack.enter_async_context(machine())
+        return await stack.enter_async_context(
+            made.broker("b1", object_store=FolderStore(folder), backup=BACKUP_LIMITS)
+        )
+
+    node = THREAD.run(start())
+    with Client(f"magnetar://{node.address}") as client:
+        client.create_producer("orders").send(b"one")
+    yield Site(node, folder)
+    THREAD.run(stack.aclose())
+
+
+def failing_at_first(monkeypatch, *errors):
+    status, left = Backups.status, [*errors]
+
+    def failing(self):
+        if left:
+            raise left.pop()
+        return status(self)
+
+    monkeypatch.setattr(Backups, "status", failing)
+
+
+def test_a_backup_says_what_it_is_and_how_to_restore_it(site, monkeypatch):
+    none = site.run("status")
+    assert none.exit_code == 1 and "has made no backup" in none.stderr
+
+    failing_at_first(monkeypatch, ConnectionFailed("the broker restarts"))
+    done = site.run()
+    first = json.loads(site.run("status", "--json").stdout)["complete"]
+    assert done.exit_code == 0 and "reading metadata" in done.stderr
+    assert f"magnetar restore '{site.folder}' {first['backup_id']}" in done.stdout
+
+    second = json.loads(site.run("--full", "--keep", "1", "--json").stdout)
+    assert (second["state"], second["deleted_backups"]) == ("complete", 1)
+    assert "after 'status'" in offline("--json", "status").stderr
+
+    failing_at_first(monkeypatch, KeyboardInterrupt())
+    interrupted = site.run()
+    assert interrupted.exit_code == 130 and "goes on" in interrupted.stderr
+    assert THREAD.run(ended(site.node)).state == "complete"
+
+
+def test_the_exit_status_tells_of_each_problem(site, monkeypatch):
+    async def refuse(*_):
+        raise ObjectStoreError("no permission")
+
+    assert site.run().exit_code == 0
+    monkeypatch.setattr(FolderStore, "delete", refuse)
+    assert site.run("--full", "--keep", "1", "--no-wait").exit_code == 0
+    while "deleting old" not in (shown := site.run("status")).stdout:
+        assert shown.exit_code == 0 and "ended" not in shown.stdout.partition("The last")[0]
+    assert site.run("cancel").exit_code == 0
+    shown = site.run("status")
+    assert shown.exit_code == 1 and "is complete, but older backups" in shown.stderr
+
+    monkeypatch.setattr("ledger.backup.repository.BackupRepository.list", refuse)
+    failed = site.run()
+    assert failed.exit_code == 1 and "failed: no permission" in failed.stderr
+    assert "magnetar restore" not in failed.stdout
+    assert "The last complete backup" in site.run("status").stdout
