@@ -26,6 +26,7 @@ from ledger.invariant import invariant
 from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.offload.reader import OffloadedReader
+from ledger.offload.waiting import StoreUnavailable
 from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -39,6 +40,7 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import EntryNotFound, EntryUnknown, LedgerError, LedgerFenced, LedgerNotFound
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
@@ -228,14 +230,15 @@ class ManagedLog(LogPositions):
         return OffloadedLedgers(self._owned, self._ledgers, offloading, self.update_record)
 
     def offloaded_reader(self, info: LedgerInfo) -> OffloadedReader:
-        """Return a reader of the ledger's object. Raises EntryUnknown if there is no store."""
+        """Return a reader of the ledger's object. Raises StoreUnavailable without a store."""
         assert info.offload is not None
         if self._offloading is None:
-            raise EntryUnknown(
+            raise StoreUnavailable(
                 f"ledger {info.ledger_id} of {self.record.name} was offloaded, but this broker has"
                 " no object store; start all brokers with --object-store"
             )
-        return OffloadedReader(self._offloading.store, info, info.offload)
+        tenant = TopicName.parse(self.record.name).tenant
+        return OffloadedReader(self._offloading.store, info, info.offload, tenant)
 
     def bytes_of(self, info: LedgerInfo) -> int:
         """Return the total size of a ledger's entries, or 0 if it is unknown.
@@ -492,7 +495,8 @@ class ManagedLog(LogPositions):
         size_bytes = 0
         position = self.resolve(start)
         while position <= self.last_confirmed and len(found) < max_entries:
-            if found and size_bytes >= max_bytes:
+            # The entries that were found must not wait for the store.
+            if found and (size_bytes >= max_bytes or self._only_offloaded(position.ledger_id)):
                 break
             try:
                 bodies = await self._read_ledger(
@@ -533,7 +537,7 @@ class ManagedLog(LogPositions):
                 if info is None or info.offload is None:
                     raise
                 if info.on_bookies:
-                    with suppress(LedgerError):  # a lost object says nothing about the bookies
+                    with suppress(LedgerNotFound):  # a lost object says nothing about the bookies
                         return await self._read_object(info, position, max_entries, max_bytes)
                     raise EntryUnknown(
                         f"cannot read ledger {info.ledger_id} from the bookies or from its object"
@@ -544,7 +548,17 @@ class ManagedLog(LogPositions):
     async def _read_object(
         self, info: LedgerInfo, position: Position, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        return await self.offloaded_reader(info).read(position.entry_id, max_entries, max_bytes)
+        def following() -> OffloadedReader | None:
+            start = self.resolve(Position(info.ledger_id, EntryId(info.entries)))
+            later = self._only_offloaded(start.ledger_id) if start.entry_id == 0 else None
+            return None if later is None else self.offloaded_reader(later)
+
+        reader = self.offloaded_reader(info)
+        return await reader.read(position.entry_id, max_entries, max_bytes, following)
+
+    def _only_offloaded(self, ledger_id: LedgerId) -> LedgerInfo | None:
+        info = self.record.ledger(ledger_id)
+        return None if info is None or info.on_bookies else info
 
     async def _read_bookies(
         self, position: Position, max_entries: int, max_bytes: int

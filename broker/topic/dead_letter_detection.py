@@ -9,6 +9,7 @@ from __future__ import annotations
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.topic_state import TopicState
+from ledger.offload.waiting import limited_wait
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidFrame, MagnetarError
@@ -48,7 +49,8 @@ async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
         if not log.has_ledger(last.ledger_id):
             continue
         try:
-            _, batch = parse_prefix((await log.entry_at(last.ledger_id, last.entry_id)).body)
+            with limited_wait():
+                _, batch = parse_prefix((await log.entry_at(last.ledger_id, last.entry_id)).body)
         except MagnetarError:
             return True
         if is_dead_letter_batch(name, batch):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -73,12 +73,17 @@ from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
+from ledger.offload.waiting import limited_wait
 from magnetar.concurrency.shielded import shield, shielded
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
     ConsumerBusy,
+    CorruptRecord,
+    EntryNotFound,
+    EntryUnknown,
     InvalidArgument,
+    LedgerNotFound,
     MagnetarError,
     NotOwner,
     OperationTimeout,
@@ -787,7 +792,7 @@ class Topic:
         """Run periodic maintenance.
 
         Expire messages, write a checkpoint, roll over and delete ledgers, and compact the state
-        log.
+        log. If a step cannot read the log, the others still run, and then its error is raised.
         """
         if self.closing:
             return
@@ -797,22 +802,26 @@ class Topic:
         for feature in self.features:
             feature.maintain()
         self.holds.refresh()
-        await self._expire_backlogs()
+        with limited_wait():
+            await self._expire_backlogs()
         self._expiry_timer.check_soon()
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.maintain()
-        await self.replication.maintain()
-        await self.quota.maintain()
-        await self.compactor.maintain()
-        await self.retention.apply()
+        failures = await _read_failures(
+            self.replication.maintain,
+            self.quota.maintain,
+            self.compactor.maintain,
+            self.retention.apply,
+        )
         self.offloader.maintain()
-        await self.layout.maintain()
-        await self.schedule.maintain()
+        failures += await _read_failures(self.layout.maintain, self.schedule.maintain)
         if self.state.compaction_is_due:
             await self.state.compact()
         if not self.needs_owner:
             await self.backlogs.read_ages()  # for the topic's record, when it is unloaded
+        if failures:
+            raise failures[0]
 
     async def _expire_backlogs(self) -> None:
         for subscription in list(self.state.subscriptions.values()):
@@ -973,3 +982,15 @@ class Topic:
                 consumer.end(error)
         self.log.managed.abandon(str(error))
         self._on_closed(self)
+
+
+async def _read_failures(*steps: Callable[[], Awaitable[None]]) -> list[MagnetarError]:
+    """Run the steps in turn, and return the errors of those that could not read a ledger."""
+    failures: list[MagnetarError] = []
+    for step in steps:
+        try:
+            with limited_wait():
+                await step()
+        except (EntryUnknown, EntryNotFound, LedgerNotFound, CorruptRecord) as error:
+            failures.append(error)
+    return failures

@@ -3,6 +3,7 @@
 - ``layout``: the format of an object, without I/O
 - ``transfer``: uploads, reads and verifies one object
 - ``cache``: the blocks that readers share, within one memory budget
+- ``waiting``: how long a read waits for the store
 - ``reader``: reads the entries of an offloaded ledger
 - ``store``: the cluster's objects, their keys, and the marker that identifies the store
 - ``failures``: a store's errors, with and without the details that only operators get

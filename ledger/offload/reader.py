@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from bisect import bisect_left
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
+from ledger.offload.cache import Wanted
 from ledger.offload.failures import OFFLOADED_LEDGER, Failure
 from ledger.offload.layout import Block, BlockInfo, ObjectDamaged, ObjectIndex
 from ledger.offload.store import OffloadStore
 from ledger.offload.transfer import TAIL_BYTES, LedgerObject
-from magnetar.errors import EntryNotFound, EntryUnknown, LedgerNotFound
+from ledger.offload.waiting import StoreUnavailable, loaded
+from magnetar.errors import EntryNotFound, LedgerNotFound, MetadataError
 from magnetar.ids import EntryId
 from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.offloads import EntrySummary, Offload
@@ -20,39 +23,51 @@ from metadata.topics import LedgerInfo
 INDEX_BYTES_PER_BLOCK: Final = 400
 """The memory that a decoded index needs for each block."""
 
+_Value = TypeVar("_Value")
+
 
 class OffloadedReader:
     """Reads one ledger from its object. It has no position, so readers do not disturb each other.
 
-    Its methods raise LedgerNotFound if the object is certainly lost, and EntryUnknown for any other
-    failure of the store (O4).
+    Its methods raise LedgerNotFound if the object is certainly lost, and StoreUnavailable for any
+    other failure of the store (O4).
     """
 
-    def __init__(self, store: OffloadStore, info: LedgerInfo, offload: Offload) -> None:
+    def __init__(
+        self, store: OffloadStore, info: LedgerInfo, offload: Offload, tenant: str
+    ) -> None:
         self._store = store
         self._info = info
         self._offload = offload
+        self._tenant = tenant
 
-    async def read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[bytes]:
-        """Return consecutive entries within the limits, but at least one."""
+    async def read(
+        self,
+        first: EntryId,
+        max_entries: int,
+        max_bytes: int,
+        following: Callable[[], OffloadedReader | None] = lambda: None,
+    ) -> list[bytes]:
+        """Return consecutive entries within the limits, but at least one.
+
+        `following` returns the reader of the next ledger, in which reading ahead continues.
+        """
         if first >= self._info.entries:
             raise EntryNotFound(
                 f"entry {first} does not exist: ledger {self._info.ledger_id} ends at entry"
                 f" {self._info.entries - 1}"
             )
-        store = self._store
-        async with self._opened() as (source, index):
-            number = index.block_of(first)
-            info = index.blocks[number]
-            load = partial(self._load_block, source)
-            block = await store.cache.get(
-                (source.key, number), info.size_bytes, partial(load, info)
-            )
-        if max_entries > 1 or (source.key, number - 1) in store.cache:  # not a probe of a search
-            ahead = index.blocks[number + 1 : number + 1 + store.limits.read_ahead_blocks]
-            for later, info in enumerate(ahead, number + 1):
-                store.cache.prefetch((source.key, later), info.size_bytes, partial(load, info))
-        return block.read(first, max_entries, max_bytes)
+        index = await self._get(self._index())
+        info = index.blocks[number := index.block_of(first)]
+        bodies = (await self._get(self._block(info))).read(first, max_entries, max_bytes)
+        # A probe of a search, or a look at the oldest messages, needs no later block.
+        if (max_entries > 1 and first + len(bodies) == info.first_entry + info.entries) or (
+            number and self._block(index.blocks[number - 1]).key in self._store.cache
+        ):
+            left = self._read_ahead(number + 1, self._store.limits.read_ahead_blocks)
+            if left and (reader := following()) is not None:
+                reader._read_ahead(0, left)
+        return bodies
 
     async def narrow(self, earlier: Callable[[int, EntrySummary], bool]) -> tuple[int, int]:
         """Return the lowest and highest id that the first entry that is not `earlier` can have.
@@ -61,47 +76,72 @@ class OffloadedReader:
         """
         if earlier(self._info.entries - 1, self._offload.last):
             return self._info.entries, self._info.entries
-        async with self._opened() as (_, index):
-            block = next(b for b in reversed(index.blocks) if earlier(b.first_entry, b.first))
+        blocks = (await self._get(self._index())).blocks
+        later = bisect_left(blocks, True, key=lambda one: not earlier(one.first_entry, one.first))
+        block = blocks[later - 1]
         return block.first_entry + 1, block.first_entry + block.entries
 
-    @asynccontextmanager
-    async def _opened(self) -> AsyncIterator[tuple[LedgerObject, ObjectIndex]]:
-        store, ledger_id = self._store, self._info.ledger_id
-        blocks = self._offload.size_bytes // store.limits.block_bytes + 1
+    def _read_ahead(self, number: int, count: int) -> int:
+        """Request the blocks from this number on, and return how many of them the ledger lacks."""
+        cache = self._store.cache
+        if (index := cache.cached(self._index())) is None:
+            cache.prefetch(self._index())
+            return 0
+        for info in (blocks := index.blocks[number : number + count]):
+            cache.prefetch(self._block(info))
+        return count - len(blocks)
+
+    async def _get(self, wanted: Wanted[_Value]) -> _Value:
+        # Time for one request, and for the requests that occupy the cache before it.
+        return await loaded(self._store.cache, wanted, 2 * self._store.limits.timeout_s)
+
+    def _index(self) -> Wanted[ObjectIndex]:
+        blocks = self._offload.size_bytes // self._store.limits.block_bytes + 1
         size_bytes = min(self._offload.size_bytes, TAIL_BYTES) + blocks * INDEX_BYTES_PER_BLOCK
+        return Wanted(self._key(None), size_bytes, self._load_index, self._tenant)
+
+    def _block(self, info: BlockInfo) -> Wanted[Block]:
+        load = partial(self._load_block, info)
+        return Wanted(self._key(info.offset), info.size_bytes, load, self._tenant)
+
+    def _key(self, offset: int | None) -> Hashable:
+        return self._info.ledger_id, self._offload.name, offset
+
+    async def _load_index(self) -> ObjectIndex:
+        async with self._opened() as source:
+            index = await source.read_index(self._offload.size_bytes)
+            check_matches(index, self._info)
+        return index
+
+    async def _load_block(self, info: BlockInfo) -> Block:
+        async with self._opened() as source:
+            block = await source.read_block(info)
+        self._store.failed_reads.forget(self._info.ledger_id)
+        self._store.counters.read_bytes += info.size_bytes
+        return block
+
+    @asynccontextmanager
+    async def _opened(self) -> AsyncIterator[LedgerObject]:
+        store, ledger_id = self._store, self._info.ledger_id
         try:
             source = await store.object(ledger_id, self._offload.name)
             try:
-                load = partial(self._load_index, source)
-                yield source, await store.cache.get(source.key, size_bytes, load)
+                yield source
             except ObjectNotFound as error:
                 if await store.is_lost(source.key):
                     lost = "its object is lost; put the object back, or skip the messages"
                     details = f"{store.objects.location} has no {source.key}, so {lost}"
                     raise LedgerNotFound(self._failed(Failure(lost, details))) from error
                 raise
-        except ObjectStoreError as error:
-            raise EntryUnknown(self._failed(Failure.of(error))) from error
+        except (ObjectStoreError, MetadataError) as error:
+            raise StoreUnavailable(self._failed(Failure.of(error))) from error
+        store.found(source.key)
 
     def _failed(self, failure: Failure) -> str:
         """Note a failure, and return the error's text. Clients get it, so it has no details."""
         self._store.counters.read_errors += 1
         self._store.failed_reads.note(self._info.ledger_id, failure)
         return f"cannot read the {OFFLOADED_LEDGER} {self._info.ledger_id}: {failure.summary}"
-
-    async def _load_index(self, source: LedgerObject) -> ObjectIndex:
-        index = await source.read_index(self._offload.size_bytes)
-        check_matches(index, self._info)
-        self._store.found(source.key)
-        return index
-
-    async def _load_block(self, source: LedgerObject, info: BlockInfo) -> Block:
-        block = await source.read_block(info)
-        self._store.found(source.key)
-        self._store.failed_reads.forget(self._info.ledger_id)
-        self._store.counters.read_bytes += info.size_bytes
-        return block
 
 
 def check_matches(index: ObjectIndex, info: LedgerInfo) -> None:

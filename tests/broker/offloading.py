@@ -50,3 +50,19 @@ def tiers(topic: Topic) -> list[str]:
         "bookies" if info.offload is None else "both" if info.on_bookies else "store"
         for info in topic.log.managed.record.ledgers
     ]
+
+
+async def moved_to_store(topic: Topic) -> None:
+    """Offload all messages, whatever the policies are, and leave none in a cache."""
+    policies, topic.policies = topic.policies, replace(topic.policies, offload_deletion_lag_ms=0)
+    await topic.offloader.request()
+    await until(lambda: not topic.offloader.is_running)
+    topic.policies = policies
+    assert {*tiers(topic)} == {"store"}
+    topic.log.evict_from_cache()
+
+
+def shorten_waits(monkeypatch) -> None:
+    """Make the limited waits for a store that hangs end at once."""
+    for name in ("SHORT_WAIT_S", "LIMITED_WAIT_S", "RETRY_S"):
+        monkeypatch.setattr(f"ledger.offload.waiting.{name}", 0.002)

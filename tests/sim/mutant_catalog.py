@@ -2094,7 +2094,7 @@ CATALOG: tuple[Mutant, ...] = (
     _offloading(
         "offload_failure_is_a_loss",
         "O4: a failed request is reported as a lost ledger",
-        ("ledger/offload/reader.py", 'EntryUnknown(f"cannot read', 'LedgerNotFound(f"cannot read'),
+        ("ledger/offload/reader.py", "raise StoreUnavailable(", "raise LedgerNotFound("),
     ),
     _offloading(
         "offload_first_absence_is_a_loss",
@@ -2106,7 +2106,7 @@ CATALOG: tuple[Mutant, ...] = (
         "O5: the cache exceeds its budget",
         (
             "ledger/offload/cache.py",
-            "while self._values and self.size_bytes > self._max_bytes:",
+            "while (self._values or self._unread) and self.size_bytes > self._max_bytes:",
             "while False:",
         ),
     ),

@@ -24,9 +24,11 @@ from broker.features.mqtt.retained.browser import RetainedBrowser
 from broker.features.mqtt.retained.storage import RetainedStorage
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import HandedOff, Retained
+from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.stats import stored_from
 from broker.topic.on_done import OnDone, done
+from ledger.offload.waiting import ColdReads, StillLoading, StoreUnavailable
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
 from metadata.levels import MQTT_FLEETS
@@ -56,10 +58,11 @@ class MqttCoordinator:
         self.links: dict[BrokerLink, None] = {}
         self._admin_calls: set[OnDone] = set()
         """Each fails if the topic closes first."""
-        self.problem = ""
-        """Why the log cannot be read now."""
+        self._problem = ""
         self._has_messages, self._is_loaded = asyncio.Event(), asyncio.Event()
         self._reported_ordinal = 0
+        self._cold_reads = ColdReads[MqttSession](context.clock)
+        self._store_problem = ""
         self.is_closed = False
         self._tasks = [
             self._spawn(self.intake.run(), "MQTT intake"),
@@ -71,6 +74,11 @@ class MqttCoordinator:
             *(self._spawn(one, "retained messages") for one in retained.tasks()),
             self._spawn(self.clients.subscribing.system_topics.run(self.commit), "MQTT figures"),
         ]
+
+    @property
+    def problem(self) -> str:
+        """Why the log cannot be read now, or ""."""
+        return self._problem or self._store_problem
 
     @property
     def connections(self) -> int:
@@ -156,6 +164,7 @@ class MqttCoordinator:
         self.is_closed = True
         for task in self._tasks:
             task.cancel()
+        self._cold_reads.close()
         self.clients.close()
         self._delivery.close()
         self._journal.close()
@@ -276,11 +285,14 @@ class MqttCoordinator:
         return task
 
     async def _wait_after(self, error: MagnetarError) -> None:
+        self._problem = self._logged(error)
+        await self._clock.sleep(RETRY_S)
+        self._problem = ""
+
+    def _logged(self, error: MagnetarError) -> str:
         if self.problem != (problem := f"MQTT clients wait for the log: {error}"):
             _log.warning("%s: %s", self._host.name, problem)
-        self.problem = problem
-        await self._clock.sleep(RETRY_S)
-        self.problem = ""
+        return problem
 
     async def _route(self, loaded_ordinal: int) -> NoReturn:
         fetcher = self._host.open_fetcher()
@@ -311,15 +323,34 @@ class MqttCoordinator:
             failure = None
             for session in sessions:
                 try:
-                    if not session.queue:
-                        await self._routing.catch_up(session)
-                        self.commit()
-                    if missing := delivery.missing(session):
-                        await self._routing.load(missing)
+                    await self._read_for(session)
                 except MagnetarError as error:
                     failure = error
-                delivery.wake(session)
+                    delivery.wake(session)
                 self.commit()
                 await yield_to_loop()
             if failure is not None:
                 await self._wait_after(failure)
+
+    async def _read_for(self, session: MqttSession) -> None:
+        """Read what a session needs next. Offloaded messages are read in the background."""
+        delivery, read_again = self._delivery, partial(self._delivery.request_read, session)
+        try:
+            with self._cold_reads.attempt(session, read_again):
+                if not session.queue:
+                    await self._routing.catch_up(session)
+                    self.commit()
+                if missing := delivery.missing(session):
+                    await self._routing.load(missing)
+        except StillLoading:
+            return
+        except StoreUnavailable as error:
+            if not self._store_problem:
+                self._store_problem = self._logged(error)
+            if delivery.is_online(session):
+                read_again()
+            else:
+                self._cold_reads.drop(session)
+        if not self._cold_reads:
+            self._store_problem = ""
+        delivery.wake(session)

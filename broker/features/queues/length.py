@@ -19,6 +19,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import CHUNK_BITS
 from broker.topic.state.state_records import Acknowledged
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.entry import EntryView, indexes_of
 from magnetar.errors import InvalidFrame
 from metadata.gaps import Gaps
@@ -132,11 +133,17 @@ class QueueLength:
     async def _room(self, *, for_dropping: bool = False) -> tuple[int, int]:
         """Return how many more messages and bytes fit. Waiting consumers take some at once."""
         subscription, room_bytes = self._subscription, MAX_NUMBER
-        measured = None
+        measured, unread_bytes = None, 0
         while (rules := await self._current_rules()).max_length_bytes is not None:
             if rules == measured:
                 break
-            await self._read_sizes()
+            try:
+                with short_wait():
+                    await self._read_sizes()
+            except StoreUnavailable:
+                if for_dropping:
+                    raise
+                unread_bytes = self._log.index.bytes_from(self._sizes.end)  # an estimate
             await subscription.flushed()
             measured = rules
         self._limits = _limits_of(rules)
@@ -146,6 +153,7 @@ class QueueLength:
             taken = [*self._dispatcher.in_flight.masks().items()]
             taken += subscription.expiry.dead_lettering_masks()
             room_bytes = rules.max_length_bytes - self._sizes.total_bytes + self._sizes.of(taken)
+            room_bytes -= unread_bytes
         max_messages = MAX_NUMBER if rules.max_length is None else rules.max_length
         return max_messages + self._wanted - self.messages, room_bytes
 

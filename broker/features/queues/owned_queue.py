@@ -23,6 +23,7 @@ from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.on_done import done
 from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
@@ -306,7 +307,8 @@ class OwnedQueue:
     async def expire_short_lived(self) -> None:
         """Expire the messages that a new consumer would otherwise keep by `WAITING_TTL_MS`."""
         if (ttl_ms := self.rules.message_ttl) is not None and ttl_ms <= ZERO_TTL_MS:
-            await self.subscription.backlog_expiry.run_now()
+            with suppress(StoreUnavailable):
+                await self.subscription.backlog_expiry.run_now()
 
     def remove(self, consumer: LinkedConsumer, *, is_leaving: bool = False) -> None:
         """Stop delivering to a consumer.
@@ -398,7 +400,8 @@ class OwnedQueue:
         """Drop the oldest messages above the length limits, unless the queue rejects publishes."""
         if (rules := self.rules).limits_length and not rules.rejects_publishes:
             async with self.length_lock:
-                await self.length.drop_head()
+                with short_wait():  # publishes wait for the lock
+                    await self.length.drop_head()
 
     async def _run(self) -> None:
         clock = self.clock

@@ -30,6 +30,7 @@ from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
     NotSupported,
+    ResourceInUse,
 )
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
@@ -39,6 +40,8 @@ GETTER: Final = 0
 GET_TURNS: Final = 3
 GET_POLL_S: Final = 0.002
 GET_TIMEOUT_S: Final = 5.0
+GET_OFFLOADED_S: Final = 10.0
+"""How much longer `basic.get` waits for the object store."""
 """How long `get` waits for a message that is counted, but that an open transaction may hold up."""
 ALL_AGES_MS: Final = -(1 << 40)
 
@@ -359,11 +362,22 @@ class QueueSession:
             for _ in range(GET_TURNS):
                 await yield_to_loop()
             while session.permits and queue.length.messages and not dispatcher.delivered_everything:
-                if clock.monotonic_s() > deadline_s and not dispatcher.problem:
+                waits_for_log = dispatcher.problem or dispatcher.is_reading
+                if clock.monotonic_s() > deadline_s and not waits_for_log:
                     break
+                if clock.monotonic_s() > deadline_s + GET_OFFLOADED_S and self._is_offloaded:
+                    session.permits = 0
+                    raise ResourceInUse(  # unlike a timeout, this closes only the client's channel
+                        f"cannot get a message from {queue.host.name}: its oldest messages were"
+                        " offloaded, and the object store has not returned them; try again"
+                    )
                 await clock.sleep(GET_POLL_S)
             session.permits = 0
         return pb.Response(messages=queue.length.messages)
+
+    @property
+    def _is_offloaded(self) -> bool:
+        return bool(self._queue.host.log.offloaded_until_ms(self._subscription.cursor.floor))
 
     async def _count(self, request: pb.Count) -> pb.Response:
         if request.is_use:

@@ -23,6 +23,7 @@ from broker.protocols.kafka.apis import API_VERSIONS, Header
 from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.messages.groups import JoinGroupRequest
 from broker.service.administration.requests import AdministrationApi, AuditEntry
+from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound
@@ -60,6 +61,8 @@ class Client:
         self.connection = connection
         self.address = connection.address
         self.credentials = ConnectionCredentials(context.broker, connection, certificate)
+        self.cold_reads = ColdReads[tuple[str, int]](context.broker.clock)
+        """The partitions whose next records are being read from the object store."""
         self.listener = ""
         """The named listener whose addresses the client gets."""
         self.namespace = Resource(DEFAULT_TENANT, DEFAULT_NAMESPACE)
@@ -179,6 +182,7 @@ class Client:
 
     def closed(self) -> None:
         """Cancel all tasks, because the connection has ended."""
+        self.cold_reads.close()
         for task in self._tasks:
             task.cancel()
 

@@ -31,12 +31,15 @@ from broker.protocols.kafka.messages.records import (
 )
 from broker.protocols.kafka.outbound import batch_of, marker_at
 from broker.topic.fetching.fetcher import Fetcher
+from ledger.offload.waiting import ColdReads, StillLoading, limited_wait
 from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from tenants.acl_index import DESCRIBE
 
 MAX_WAIT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
+COLD_WAIT_S: Final = 0.5
+"""The minimum wait for offloaded records if there are no others, as `remote.fetch.max.wait.ms`."""
 MAX_READ_BYTES: Final = 4 << 20
 """The most that one partition gets in a response, beyond its first batch."""
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LAST_TIERED, FIRST_PENDING_UPLOAD = range(
@@ -59,11 +62,17 @@ Key = tuple[str, int]
 class Read:
     """The progress of one partition in a fetch."""
 
-    __slots__ = ("fetcher", "left_bytes", "offset", "parts", "ready", "result")
+    __slots__ = ("fetcher", "key", "left_bytes", "offset", "parts", "ready", "result")
 
     def __init__(
-        self, fetcher: Fetcher, wanted: FetchPartition, result: FetchedPartition, ready: Ready
+        self,
+        topic: str,
+        fetcher: Fetcher,
+        wanted: FetchPartition,
+        result: FetchedPartition,
+        ready: Ready,
     ) -> None:
+        self.key = topic, wanted.index
         self.fetcher = fetcher
         self.offset = wanted.offset
         self.left_bytes = min(max(wanted.max_bytes, 1), MAX_READ_BYTES)
@@ -91,9 +100,15 @@ class Ready:
 
 
 class Fetch:
-    """One request. It waits until it has `min_bytes`, a full partition, an error, or no time."""
+    """One request. It waits until it has `min_bytes`, a full partition, an error, or no time.
 
-    def __init__(self, request: FetchRequest, max_bytes: int, ready: Ready) -> None:
+    Offloaded records are read in the background, for this request or a later one.
+    """
+
+    def __init__(
+        self, request: FetchRequest, max_bytes: int, ready: Ready, cold_reads: ColdReads[Key]
+    ) -> None:
+        self._cold_reads = cold_reads
         self._min_bytes = request.min_bytes
         self._committed = request.isolation_level == READ_COMMITTED
         self._left_bytes = max(min(request.max_bytes, max_bytes), 1)
@@ -105,7 +120,7 @@ class Fetch:
     async def run(self, reads: Sequence[Read]) -> None:
         """Fill in the results of the reads, waiting for records as long as the request allows."""
         loop, ready = asyncio.get_running_loop(), self._ready
-        deadline_s = loop.time() + self._wait_s
+        deadline_s, cold_deadline_s = loop.time() + self._wait_s, loop.time() + COLD_WAIT_S
         for read in reads:
             read.fetcher.waiting[read.wake] = ready.reads[read] = None
         try:
@@ -113,11 +128,14 @@ class Fetch:
                 async with asyncio.timeout_at(deadline_s + READ_TIMEOUT_S) as timeout:
                     while True:
                         retry_s = loop.time() + await self._read_ready()
-                        if self._is_complete or loop.time() >= deadline_s:
+                        end_s, is_complete = deadline_s, self._is_complete
+                        if self._cold_reads and not (self._size_bytes or self.has_error):
+                            end_s, is_complete = max(end_s, cold_deadline_s), False
+                        if is_complete or loop.time() >= end_s:
                             break
                         self.has_waited = True
                         with suppress(TimeoutError):
-                            async with asyncio.timeout_at(min(retry_s, deadline_s)):
+                            async with asyncio.timeout_at(min(retry_s, end_s)):
                                 await ready.event.wait()
         finally:
             for read in reads:
@@ -142,7 +160,8 @@ class Fetch:
                 if throttle_s := fetcher.throttle_s():
                     self._ready.reads[read], retry_s = None, min(retry_s, throttle_s)
                 elif read.left_bytes > 0 and not self._is_full:
-                    await self._read(read)
+                    with suppress(StillLoading), self._cold_reads.attempt(read.key, read.wake):
+                        await self._read(read)
                     self._has_full_partition |= read.left_bytes <= 0
                 result.start_offset = await fetcher.start_offset()
                 read.note_ends()
@@ -256,7 +275,8 @@ class Fetches:
             (topic.name, one.index) for topic in request.topics for one in topic.partitions
         )
         ready, reads, topics = Ready(), list[Read](), list[FetchedTopic]()
-        fetch = Fetch(request, self._client.limits.max_fetch_bytes, ready)
+        cold_reads = self._client.cold_reads
+        fetch = Fetch(request, self._client.limits.max_fetch_bytes, ready, cold_reads)
         for topic in request.topics:
             results = [FetchedPartition(one.index) for one in topic.partitions]
             topics.append(FetchedTopic(topic.name, results))
@@ -264,7 +284,9 @@ class Fetches:
                 if isinstance(fetcher := fetchers[topic.name, wanted.index], Exception):
                     result.error, fetch.has_error = code_of(fetcher, READING), True
                 else:
-                    reads.append(Read(fetcher, wanted, result, ready))
+                    reads.append(Read(topic.name, fetcher, wanted, result, ready))
+        if cold_reads:
+            cold_reads.keep_only({one.key for one in reads})
         await fetch.run(reads)
         if fetch.has_waited and self._client.broker.access.on:
             await self._withhold_forbidden(topics)
@@ -364,10 +386,11 @@ async def _listed(
         return ListedPartition(index, offset=fetcher.readable_end(committed))
     if time_ms in (EARLIEST, EARLIEST_LOCAL):
         return ListedPartition(index, offset=await fetcher.start_offset())
-    if time_ms == MAX_TIMESTAMP:
-        found = await fetcher.find_max_time()
-    else:  # no record is in tiered storage, or waits for it
-        found = await fetcher.find_time(time_ms) if time_ms >= 0 else None
+    with limited_wait():  # the connection's later requests wait for this one
+        if time_ms == MAX_TIMESTAMP:
+            found = await fetcher.find_max_time()
+        else:
+            found = await fetcher.find_time(time_ms) if time_ms >= 0 else None
     if found is None or found[0] >= fetcher.readable_end(committed):
         return ListedPartition(index)
     return ListedPartition(index, offset=found[0], timestamp_ms=found[1])

@@ -514,7 +514,7 @@ class Consumer:
         entry, through = await session.last_entry(), await session.acknowledged_through()
         last = id_fields(-1, -1)
         if entry is not None:
-            messages = messages_of(entry.body)
+            messages = messages_of(entry.body) if entry.body else entry.count
             if entry.removed and self._is_renumbered:
                 messages = entry.present.bit_count()
             index = messages - 1 if messages > 1 else -1

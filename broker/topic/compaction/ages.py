@@ -49,7 +49,7 @@ class Ages:
     async def uncompacted_ms(self) -> int:
         """Return the append time of the oldest uncompacted message, or 0 if there is none."""
         if self._uncompacted[0] != (state := self._log_state()):
-            entry = await self._log.next_readable(last_entry_of(self._log.compacted_run))
+            entry = await self._log.next_stored(last_entry_of(self._log.compacted_run))
             if entry is None:
                 return 0
             self._uncompacted = state, entry.append_time_ms

@@ -174,6 +174,11 @@ class Dispatcher:
         return self.reader.problem or self._cache.problem
 
     @property
+    def is_reading(self) -> bool:
+        """Whether the next delivery may be waiting for a read of the log."""
+        return self.reader.source.is_reading or self._cache.is_reading
+
+    @property
     def switching(self) -> bool:
         """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
         return self.sender.picker.switching

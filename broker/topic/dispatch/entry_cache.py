@@ -73,6 +73,10 @@ class EntryCache:
         if entry is not None:
             self._size_bytes -= len(entry.body)
 
+    @property
+    def is_reading(self) -> bool:
+        return self._task is not None
+
     def close(self) -> None:
         """Stop reading, and empty the cache."""
         if self._task is not None:

@@ -101,14 +101,14 @@ class CompactedLog:
             return following.since
         return self.end_ordinal if following is None else following.first_ordinal
 
-    async def before_ordinal(self, ordinal: int) -> Position:
+    async def before_ordinal(self, ordinal: int, *, exact: bool = True) -> Position:
         while True:
             run = self._log.compacted_run
             if run is not None and ordinal < run.horizon:
                 if kept := await self._from_first(lambda entry: entry.end_ordinal <= ordinal):
                     return _before(kept[0])
                 continue  # the topic was truncated
-            after = await self._log.before_ordinal(ordinal)
+            after = await self._log.before_ordinal(ordinal, exact=exact)
             if run == self._log.compacted_run:
                 return max(after, last_entry_of(run))
 

@@ -61,7 +61,7 @@ class LogReader:
         """The ordinal of an entry that was read too early. Reads wait until it is stable."""
 
     def seek(self, after: Position) -> None:
-        """Continue reading after this position."""
+        """Continue reading after this position. It need not be an `exact` one of the log."""
         self.close()
         self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
         self._next_ordinal = 0
@@ -78,6 +78,11 @@ class LogReader:
             last.ledger_id,
             last.entry_id,
         )
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether `next` waits for a read."""
+        return self._task is not None and not self._buffer
 
     @property
     def stopped_at(self) -> int | None:
@@ -130,9 +135,14 @@ class LogReader:
             return
         self._task = asyncio.get_running_loop().create_task(self._read(after))
 
+    def _is_inexact(self, after: Position) -> bool:
+        return after.entry_id < 0 <= after.ledger_id and not self._next_ordinal
+
     async def _read(self, after: Position) -> None:
         while True:
             try:
+                if self._is_inexact(after):
+                    after = max(after, await self.log.before_ordinal(self._given_up_below()))
                 found = await self.log.read(
                     after, self._limits.read_ahead_entries, self._limits.read_ahead_bytes
                 )

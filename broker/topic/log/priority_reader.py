@@ -93,6 +93,10 @@ class PriorityReader:
     def at_end(self) -> bool:
         return self._plain.at_end
 
+    @property
+    def is_reading(self) -> bool:
+        return self._task is not None or self._plain.is_reading
+
     def seek(self, after: Position) -> None:
         self.close()
         self._start = after.ledger_id, after.entry_id

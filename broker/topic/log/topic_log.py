@@ -28,6 +28,7 @@ from broker.topic.state.replication_state import Copied
 from broker.topic.state.transaction_state import TransactionState
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
+from ledger.offload.waiting import StoreUnavailable
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.entry import (
     FORMAT_VERSION,
@@ -356,9 +357,37 @@ class TopicLog:
 
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the newest message that consumers get, or None."""
-        if (entry := await self.last_entry()) is None:
+        if (entry := self.last_summary() or await self.last_entry()) is None:
             return None
         return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
+
+    def last_summary(self) -> StoredEntry | None:
+        """Return `last_entry` without its body, if it is offloaded and the record says enough."""
+        entry = self._summary_at(self.last_position)
+        if entry is None or entry.first_ordinal < self.managed.record.compaction.erased_below:
+            return None
+        return entry if entry.end_ordinal == self.visible_end else None
+
+    def summary_ending_at(self, ordinal: int) -> StoredEntry | None:
+        """Return the last entry of an offloaded ledger that ends at this ordinal, without body."""
+        for info in self.managed.record.ledgers:
+            last = None if info.offload is None else info.offload.last
+            if last is not None and last.first_ordinal + last.messages == ordinal:
+                return without_body(info.ledger_id, info.entries - 1, last)
+        return None
+
+    def offloaded_until_ms(self, ordinal: int) -> int:
+        """Return the last append time of the first offloaded ledger that ends after the ordinal."""
+        lasts = (one.offload.last for one in self.managed.record.ledgers if one.offload)
+        return next((x.append_time_ms for x in lasts if x.first_ordinal + x.messages > ordinal), 0)
+
+    def _summary_at(self, position: Position) -> StoredEntry | None:
+        """Return the first or last entry of an offloaded ledger without its body, or else None."""
+        info = self.managed.record.ledger(position.ledger_id)
+        if info is None or info.offload is None or position.entry_id not in (0, info.entries - 1):
+            return None
+        summary = info.offload.last if position.entry_id else info.offload.first
+        return without_body(position.ledger_id, position.entry_id, summary)
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the newest entry of which consumers get a message, or None."""
@@ -388,19 +417,25 @@ class TopicLog:
         oldest = record.ledgers[0].ledger_id if record.ledgers else record.last_ledger_id + 1
         return ledger_id < oldest
 
-    async def before_ordinal(self, ordinal: int) -> Position:
+    async def before_ordinal(self, ordinal: int, *, exact: bool = True) -> Position:
         """Return the position just before the entry that holds the message with the number
         `ordinal`.
 
         If the message was deleted, return the position just before the next remaining entry.
+
+        Unless `exact`, an unavailable object store is no error. The result is then the position
+        before the ledger that holds the message, which has the entry id -1.
         """
         if ordinal >= self.end_ordinal:
             return self.last_position
-        return await self._before(lambda entry: entry.end_ordinal <= ordinal)
+        return await self._before(lambda entry: entry.end_ordinal <= ordinal, exact)
 
-    async def before_time(self, time_ms: int) -> Position:
-        """Return the position just before the first entry appended at or after `time_ms`."""
-        return await self._before(lambda entry: entry.append_time_ms < time_ms)
+    async def before_time(self, time_ms: int, *, exact: bool = True) -> Position:
+        """Return the position just before the first entry appended at or after `time_ms`.
+
+        `exact` is as in `before_ordinal`.
+        """
+        return await self._before(lambda entry: entry.append_time_ms < time_ms, exact)
 
     async def ordinal_after(self, position: Position) -> int:
         """Return the ordinal (message number) of the first readable message after `position`."""
@@ -416,10 +451,13 @@ class TopicLog:
         return found[0] if found else None
 
     async def next_stored(self, after: Position) -> StoredEntry | None:
-        """Like `next_readable`, but mark no message as removed, so do not deliver the entry.
+        """Like `next_readable`, but use only the entry's position, ordinals and append time.
 
-        It works even if a restore has lost the compacted run that says what is erased.
+        It works even if a restore has lost the compacted run that says what is erased. It needs no
+        object store at either end of a ledger.
         """
+        if (entry := self._summary_at(self.managed.position_after(after))) is not None:
+            return entry
         try:
             found = await self.read_bodies(after, 1, 1)
         except LOST as error:
@@ -506,17 +544,17 @@ class TopicLog:
         index = min(max(position.batch_index, 0), entry.count - 1) if is_found else 0
         return after, entry.first_ordinal + index
 
-    async def _before(self, earlier: Callable[[StoredEntry], bool]) -> Position:
+    async def _before(self, earlier: Callable[[StoredEntry], bool], exact: bool = True) -> Position:
         """Return the position just before the first entry for which `earlier` returns False."""
         while True:
             trimmed = self.managed.record.trimmed_ledgers
             try:
-                return await self._bisect(earlier)
+                return await self._bisect(earlier, exact)
             except (LedgerNotFound, EntryNotFound, EntryUnknown):
                 if self.managed.record.trimmed_ledgers == trimmed:
                     raise
 
-    async def _bisect(self, earlier: Callable[[StoredEntry], bool]) -> Position:
+    async def _bisect(self, earlier: Callable[[StoredEntry], bool], exact: bool) -> Position:
         sizes = [
             (info.ledger_id, size)
             for info in self.managed.record.ledgers
@@ -533,6 +571,16 @@ class TopicLog:
         if low == 0:
             return BEFORE_FIRST
         ledger_id, size = sizes[low - 1]
+        try:
+            return await self._bisect_ledger(ledger_id, size, earlier)
+        except StoreUnavailable:
+            if exact:
+                raise
+            return Position(ledger_id, EntryId(-1))
+
+    async def _bisect_ledger(
+        self, ledger_id: LedgerId, size: int, earlier: Callable[[StoredEntry], bool]
+    ) -> Position:
         low, high = await self._narrow(ledger_id, size, earlier)
         middle = max(high - NEAR_END_ENTRIES, low)
         while low < high:
@@ -558,10 +606,8 @@ class TopicLog:
 
     async def _first_entry(self, ledger_id: int) -> StoredEntry | None:
         """Like `_entry`, but the entry of an offloaded ledger is not read, and has no body."""
-        info = self.managed.record.ledger(ledger_id)
-        if info is not None and info.offload is not None:
-            return without_body(ledger_id, 0, info.offload.first)
-        return await self._entry(ledger_id, 0)
+        first = Position(LedgerId(ledger_id), EntryId(0))
+        return self._summary_at(first) or await self._entry(ledger_id, 0)
 
     def _entries_of(self, ledger_id: int, closed_entries: int) -> int:
         last = self.managed.last_confirmed

@@ -16,6 +16,7 @@ from zlib import crc32
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
+from ledger.offload.waiting import short_wait
 from magnetar.admin.topic_values import DuplicateStats
 from magnetar.entry import EntryHeader, EntryView
 from magnetar.errors import MagnetarError
@@ -98,7 +99,7 @@ class Duplicates:
     async def _compare(self, dropped: _Dropped) -> None:
         if (sample := dropped.sample) is None:
             return
-        with suppress(MagnetarError):  # the original may have been deleted
+        with suppress(MagnetarError), short_wait():  # the original may have been deleted
             entry = await self._log.entry_at(sample.original.ledger_id, sample.original.entry_id)
             if not entry.removed and dropped.stats.payloads != DIFFERENT:
                 view = entry.view()

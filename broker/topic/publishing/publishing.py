@@ -47,6 +47,7 @@ from broker.topic.state.producer_access import ProducerAccess, ProducerGrant
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import StateRecord
 from broker.topic.traffic import TrafficCounter
+from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header, transaction_of
@@ -372,7 +373,11 @@ class Publishing:
     async def first_ordinal_of(self, receipt: Receipt) -> int:
         if receipt.entry_id < 0 or not self._log.has_ledger(receipt.ledger_id):
             return -1
-        return (await self._log.entry_at(receipt.ledger_id, receipt.entry_id)).first_ordinal
+        try:
+            with limited_wait():
+                return (await self._log.entry_at(receipt.ledger_id, receipt.entry_id)).first_ordinal
+        except StoreUnavailable:  # the producer's later batches must not wait for the store
+            return -1
 
     def quota_refusal(self) -> MagnetarError | None:
         return self._host.publish_gate.quota_refusal()

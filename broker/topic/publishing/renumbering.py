@@ -19,6 +19,7 @@ from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import SourcesForgotten, StateRecord, StoredBatch
+from ledger.offload.waiting import limited_wait
 from magnetar.entry import EntryView, Flag, SchedulePlace, parse_header, parse_prefix, pulsar
 from magnetar.entry.foreign import foreign_part
 from magnetar.errors import MagnetarError
@@ -64,7 +65,7 @@ class Renumbering:
         read, because a duplicate is better than a loss. No numbered batch may be in flight.
         """
         for stored in session.source_for(delayed=delayed).overlapping(sequence_id, sequence_id):
-            with suppress(MagnetarError):
+            with suppress(MagnetarError), limited_wait():
                 if (found := await self._read(stored, delayed)) is not None and is_resent(found):
                     return False
         if session.closed:

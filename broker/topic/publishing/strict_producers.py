@@ -9,6 +9,7 @@ from broker.topic.log.holes import LOST
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.strict_ids import EPOCH_UNIT, WRAP
 from broker.topic.state.deduplication import Deduplication, Source
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import InvalidArgument
 
@@ -61,7 +62,7 @@ def _last_entry(source: Source) -> tuple[int, int]:
 
 
 async def _last_time_ms(log: TopicLog, source: Source) -> int:
-    with suppress(InvalidArgument, *LOST):  # the entry is deleted or lost
+    with suppress(InvalidArgument, StoreUnavailable, *LOST), short_wait():
         entry = await log.entry_at(*_last_entry(source))
         return parse_header(parse_prefix(entry.body)[1]).publish_time_ms
     return -1

@@ -29,6 +29,7 @@ from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, Hold, Holds
 from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.offload.waiting import StoreUnavailable, limited_wait
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.runtime.clock import Clock
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
@@ -326,7 +327,12 @@ class BacklogQuota:
     async def _oldest_ms(self) -> int:
         floor = self._floor()
         if self._oldest is None or self._oldest[0] != floor:
-            if not (time_ms := await self._host.owed.runs.append_time_ms(floor)):
+            try:
+                with limited_wait():
+                    time_ms = await self._host.owed.runs.append_time_ms(floor)
+            except StoreUnavailable:
+                return self._log.offloaded_until_ms(floor)  # the backlog is at least this old
+            if not time_ms:
                 return 0
             self._oldest = (floor, time_ms)
         return self._oldest[1]
@@ -346,8 +352,9 @@ class BacklogQuota:
             keep_from = max(keep_from, await owed.runs.ordinal_with_bytes(limit_bytes))
         if self._over_age and policies.backlog_quota_age_ms != UNLIMITED:
             oldest_ms = self._clock.wall_ms() - policies.backlog_quota_age_ms
-            after = await self._log.before_time(oldest_ms)
-            young = await self._log.ordinal_after(after)
+            with limited_wait():
+                after = await self._log.before_time(oldest_ms, exact=False)
+                young = await self._log.ordinal_after(after)
             if (young_copy := await owed.runs.first_from_time(oldest_ms)) is not None:
                 young = min(young, young_copy)
             keep_from = max(keep_from, young)

@@ -19,6 +19,7 @@ from broker.topic.retention.holds import (
     Holds,
 )
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import MagnetarError
 from metadata.unloaded_state import Backlog, UnloadedState
@@ -77,7 +78,8 @@ class BacklogSummary:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     for start in starts.values():
                         if start not in times_ms:
-                            times_ms[start] = await self._owed.append_time_ms(start)
+                            with suppress(StoreUnavailable), short_wait():
+                                times_ms[start] = await self._owed.append_time_ms(start)
         self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
         return has_read
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from broker.topic.log.holes import LOST
 from broker.topic.log.topic_log import TopicLog
+from ledger.offload.waiting import StoreUnavailable
 from magnetar.runtime.clock import yield_to_loop
 from metadata.topics import LedgerInfo
 
@@ -35,6 +36,17 @@ class FutureTimestamps:
         is_stored = self._ledger_id >= log.managed.first_position.ledger_id
         if is_stored and self.found_ms > until_ms and self._until_ms <= until_ms:
             return self._ledger_id
+        try:
+            return await self._search(last, until_ms, rules)
+        except StoreUnavailable:  # keep each ledger that can have such a message
+            ledgers = (one for one in log.managed.record.ledgers if one.ledger_id <= last.ledger_id)
+            for info in ledgers:
+                if (info.last_append_ms or info.closed_ms) + max_ahead_ms > until_ms:
+                    return info.ledger_id
+            return None
+
+    async def _search(self, last: LedgerInfo, until_ms: int, rules: tuple[int, int]) -> int | None:
+        log, offsets = self._log, self._log.offsets
         with suppress(*LOST):  # lost entries must not stop retention
             after = await log.before_ordinal(max(offsets.search_from(until_ms + 1), offsets.start))
             while entries := await log.read(after, READ_ENTRIES, READ_BYTES):

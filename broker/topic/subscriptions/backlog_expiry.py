@@ -15,6 +15,7 @@ from broker.topic.dispatch.in_flight import InFlightEntries
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
+from ledger.offload.waiting import limited_wait, short_wait
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import indexes_of
 from magnetar.runtime.clock import Clock
@@ -106,14 +107,16 @@ class BacklogExpiry:
             return 0  # a consumer may still reconnect, or the dead-letter topic is slow
         if self._host.cursor.floor != self._seen_floor:
             self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
-        await self.run()
+        with limited_wait():
+            await self.run()
         return 0 if self._unfinished else self._quiet_until_ms or None
 
     async def run_now(self) -> int | None:
         """Like `run_without_consumers`, but scan even if there are consumers."""
         self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
         self._unfinished = False
-        await self.run()
+        with short_wait():
+            await self.run()
         return 0 if self._unfinished or self._expiry.full else self._quiet_until_ms or None
 
     async def expire_older_than(self, age_ms: int) -> int:
@@ -137,7 +140,7 @@ class BacklogExpiry:
         If `by_ttl` is true, messages that reached `max_deliveries` are also kept, because they must
         still be dead-lettered. So are those that a transaction hid later, or acknowledges.
         """
-        after = await self._log.before_time(time_ms + 1)
+        after = await self._log.before_time(time_ms + 1, exact=not by_ttl)
         if after == BEFORE_FIRST:
             return  # earlier messages are deleted, or compacted and perhaps not expired
         end = await self._log.ordinal_after(after)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -81,6 +81,7 @@ from broker.topic.subscriptions.group_members import GroupMembers
 from broker.topic.subscriptions.start import kept_from
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from broker.topic.subscriptions.subscription_options import SubscriptionOptions, holds
+from ledger.offload.waiting import StoreUnavailable, limited_wait, short_wait
 from ledger.position import Position
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import default_dead_letter_topic
@@ -507,7 +508,7 @@ class Subscription:
             if not self._started:
                 self.absences.clear()
                 self.dispatcher.change_mode(mode)
-                self.dispatcher.restart(await self._readable.before_ordinal(self.cursor.floor))
+                self.dispatcher.restart(await self._start_for(self.cursor.floor))
                 self._started = True
             self._refuse_if_busy(request.kind)
             if not self.consumers:
@@ -834,7 +835,10 @@ class Subscription:
         if not self.consumers or (ordinal := self._log.gaps.end_before(ordinal)) < 1:
             return
         read = self._readable.next_readable if self.reads_compacted else self._log.next_stored
-        entry = await read(await self._readable.before_ordinal(ordinal - 1))
+        entry = self._log.summary_ending_at(ordinal)
+        if entry is None or self.reads_compacted:
+            with suppress(StoreUnavailable), limited_wait():  # the skip itself has succeeded
+                entry = await read(await self._readable.before_ordinal(ordinal - 1))
         if entry is not None and entry.first_ordinal < ordinal <= self.cursor.floor:
             index = ordinal - 1 - entry.first_ordinal
             for consumer in self.consumers:
@@ -1136,7 +1140,12 @@ class Subscription:
         """
         async with self._start:
             floor = min(ordinal, self.cursor.floor)
-            await self._reset(await self._readable.before_ordinal(floor), floor)
+            await self._reset(await self._start_for(floor), floor)
+
+    async def _start_for(self, floor: int) -> Position:
+        """Return where dispatch starts. If the object store is slow, dispatch waits for it."""
+        with short_wait():
+            return await self._readable.before_ordinal(floor, exact=False)
 
     async def _reset(self, after: Position, floor: int) -> int:
         if self.deleted:  # the record could move a new subscription of the same name
@@ -1186,8 +1195,18 @@ class Subscription:
         return self._log.managed.record.compaction.erased_below > 0
 
     async def last_entry(self) -> StoredEntry | None:
-        """Return the newest entry that ends a message, or None if the topic has none."""
-        return await last_complete(await self._readable.last_entry(), self._readable)
+        """Return the newest entry that ends a message, or None if the topic has none.
+
+        Without a backlog, this needs no object store, and the entry may then have no body.
+        """
+        summary = None if self.backlog_messages else self._log.last_summary()
+        try:
+            with nullcontext() if summary is None else short_wait():
+                return await last_complete(await self._readable.last_entry(), self._readable)
+        except StoreUnavailable:
+            if summary is None:
+                raise
+            return summary
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""

@@ -355,10 +355,10 @@ async def test_a_backlog_is_not_said_to_be_given_up_when_its_topic_was_lost_mean
         topic = await node.topic()
         before_time, reading, go_on = topic.log.before_time, asyncio.Event(), asyncio.Event()
 
-        async def held(time_ms: int) -> Position:
+        async def held(time_ms: int, *, exact: bool) -> Position:
             reading.set()
             await go_on.wait()
-            return await before_time(time_ms)
+            return await before_time(time_ms, exact=exact)
 
         topic.log.before_time = held  # type: ignore[method-assign]
         expiring = asyncio.ensure_future(expire_messages(topic.state.subscriptions["s"], 0))

@@ -206,7 +206,8 @@ class OffloadWatch:
                 at = one.position
                 self._world.values.check("a cold read", at.ledger_id, at.entry_id, one.body)
         cache = broker.parts.offloading.store.cache
-        is_alone = len(cache._values) + len(cache._loads) == 1
+        loading = sum(one.task is not None for one in cache._loads.values())
+        is_alone = len(cache._values) + len(cache._unread) + loading == 1
         if cache.size_bytes > self.plan.limits.cache_bytes and not is_alone:
             self._fail(f"O5 the cache has {cache.size_bytes} bytes")
 

@@ -247,7 +247,8 @@ class Delivery:
     def _groups(self, session: MqttSession) -> list[MqttSession]:
         return [self._store.by_client[GROUP_PREFIX + one] for one in session.shares]
 
-    def _needs_log(self, session: MqttSession) -> None:
+    def request_read(self, session: MqttSession) -> None:
+        """Add the session to `needs_log`."""
         self.needs_log[session] = None
         self.log_needed.wake()
 
@@ -284,7 +285,7 @@ class Delivery:
                     self._send_copy(connection, session, copy)
                 elif not session.queue:
                     if session.can_catch_up:
-                        self._needs_log(session)
+                        self.request_read(session)
                     return has_room
                 elif has_room or not session.queue[0].qos:
                     if throttle.queues and not throttle.admits():
@@ -293,14 +294,14 @@ class Delivery:
                 else:
                     break
         except _NotCached:
-            self._needs_log(session)
+            self.request_read(session)
         except Postponed:
             pass
         return False
 
     def _next_copy(self, session: MqttSession, has_room: bool) -> Copy | None:
         if not session.queue and session.can_catch_up:
-            self._needs_log(session)
+            self.request_read(session)
         has_shared = any(x.queue or x.can_catch_up for x in self._groups(session))
         copy = self.reader.next_copy(session, self._topic_of, has_shared)
         if copy is None and has_shared and has_room and not session.queue:
@@ -384,7 +385,7 @@ class Delivery:
             if not self._drain(self.online[member], member):
                 continue
             if not group.queue:
-                self._needs_log(group)
+                self.request_read(group)
                 return
             members[member] = subscribed = members.pop(member)
             queued, identifier = group.queue[0], subscribed.identifier

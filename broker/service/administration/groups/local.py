@@ -40,6 +40,7 @@ from broker.service.broker import Broker
 from broker.service.doctor import group_rules
 from broker.service.monitoring.usage import base_name
 from broker.topic.topic import Topic
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import GroupMemberStats, GroupStats
 from magnetar.errors import InvalidTopicName
@@ -265,7 +266,9 @@ class LocalGroups:
             lag = log.unaborted_between(within(offset), end)
         if target is None:
             first = within(log.transactions.aborted.first_outside(within(offset or 0)))
-            oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
+            oldest_ms = 0
+            with suppress(StoreUnavailable), short_wait():
+                oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
             return OffsetPlace(end, offset, lag, oldest_ms)
         value = target.value or 0
         by_kind = {EARLIEST: start, OFFSET: value, SHIFT: (offset or 0) + value}

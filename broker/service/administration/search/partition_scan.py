@@ -7,6 +7,7 @@ meanwhile is therefore found at least once.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Final
 
@@ -25,6 +26,7 @@ from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.schedule.runs.due import Due
 from broker.topic.topic import Topic
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from ledger.position import BEFORE_FIRST, Position
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.entry import MAX_UNCOMPRESSED_BYTES, EntryView, ScheduleMark, parse_prefix
@@ -141,7 +143,11 @@ class PartitionScan:
     async def _ordinal_after(self, position: Position) -> int:
         """Like `TopicLog.ordinal_after`, but warn about lost entries that follow `position`."""
         log = self._topic.log
-        following = await self._read(position, 1)
+        try:
+            with short_wait():
+                following = await self._read(position, 1)
+        except StoreUnavailable:  # the search may not need this entry
+            return await log.ordinal_after(position)
         return following[0].first_ordinal if following else log.end_ordinal
 
     async def _scan_delayed(self, position: SearchPosition) -> SearchPosition:
@@ -191,7 +197,13 @@ class PartitionScan:
         after = await self._topic.log.before_ordinal(self._ordinal)
         while self._ordinal < end and not self._is_over:
             self._topic.refuse_if_closing()
-            entries = await self._read(after, READ_ENTRIES)
+            try:
+                with short_wait() if self._scanned else nullcontext():
+                    entries = await self._read(after, READ_ENTRIES)
+            except StoreUnavailable:
+                if not self._scanned:
+                    raise
+                return  # what was found need not wait, and the next step continues here
             if not entries:
                 self._skip_to(end)
             for entry in entries:

@@ -319,10 +319,10 @@ async def test_a_quota_that_is_lifted_while_it_evicts_spares_what_is_left() -> N
         topic = await node.topic()
         before_time, reading, go_on = topic.log.before_time, asyncio.Event(), asyncio.Event()
 
-        async def held(time_ms: int) -> Position:
+        async def held(time_ms: int, *, exact: bool) -> Position:
             reading.set()
             await go_on.wait()
-            return await before_time(time_ms)
+            return await before_time(time_ms, exact=exact)
 
         topic.log.before_time = held  # type: ignore[method-assign]
         node.clock.wall_offset_ms += 120_000
