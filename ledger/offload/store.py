@@ -25,7 +25,7 @@ from ledger.repair.throttle import Throttle
 from magnetar.errors import AlreadyExists
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, put_bytes
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, ObjectStoreError, put_bytes
 from metadata.cluster import read_cluster
 from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
 from metadata.restorations import Restorations
