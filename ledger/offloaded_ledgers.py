@@ -49,7 +49,7 @@ class OffloadedLedgers:
         target = await store.object(ledger_id, name)
         entries = entries_of(await self._ledgers.open(ledger_id), EntryId(0), info.entries)
         try:
-            index = await target.upload(builder, entries, store.throttle.spend)
+            index = await target.upload(builder, entries, store.throttle.spend, info.size_bytes)
         except BaseException:
             self._cleaner.failed(ledger_id, name)
             raise

@@ -98,7 +98,8 @@ class Copier:
             name = f"{first}-{ledger.entries}-{self._random.getrandbits(64):016x}"
             target = self._repository.segment(self._series, ledger.ledger_id, name)
             builder = ObjectBuilder(ledger.ledger_id, ledger.topic, first, self._block_bytes)
-            index = await target.upload(builder, self._counted(read(first)), self._pace)
+            size_bytes = wanted.info.size_bytes if wanted.info else 0
+            index = await target.upload(builder, self._counted(read(first)), self._pace, size_bytes)
             segments.append(Segment(name, index.object_bytes))
         return replace(ledger, segments=tuple(segments))
 

@@ -178,7 +178,8 @@ class Restore:
             self._target.summarize,
         )
         entries = self._repository.entries(self._summary.series, ledger, self._pace)
-        index = await (await store.object(ledger.ledger_id, name)).upload(builder, entries)
+        target = await store.object(ledger.ledger_id, name)
+        index = await target.upload(builder, entries, entry_bytes=ledger.size_bytes)
         self._offloads[ledger.ledger_id] = Offload(
             name,
             index.object_bytes,

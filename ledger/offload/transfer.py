@@ -72,13 +72,14 @@ class LedgerObject:
         builder: ObjectBuilder,
         entries: AsyncIterable[Sequence[bytes]],
         pace: Pace = unpaced,
-        max_bytes: int = 0,
+        entry_bytes: int = 0,
     ) -> ObjectIndex:
         """Store at least one entry, read the object back, and return its index if it is whole.
 
-        `max_bytes` is an upper bound of the object's size, which only a very large one needs.
+        `entry_bytes` is the entries' total size, or more. Only a very large object needs it.
         """
         loop = asyncio.get_running_loop()
+        max_bytes = entry_bytes + entry_bytes // 4  # with the lengths and the index
         max_buffered_bytes = PARTS_IN_FLIGHT * upload_part_bytes(max_bytes)
 
         async def parts(timeout: asyncio.Timeout) -> AsyncIterator[bytes]:

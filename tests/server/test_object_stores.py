@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import ssl
 
@@ -9,13 +10,20 @@ import pytest
 import trustme
 from typer.testing import CliRunner
 
+from ledger.offloaded_ledgers import OffloadedLedgers
+from magnetar import Client, MessageId
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
 from magnetar.runtime import s3_store
+from magnetar.runtime.network import Address
 from magnetar.runtime.object_store import ObjectStoreError, put_bytes
 from magnetar.runtime.s3_keys import S3Keys, key_source, read_keys
 from server.object_stores import ObjectStores
+from server.parts import Standalone, serve_standalone
 from tests.s3_server import serving
+from tests.server.standalone import standalone
+
+__all__ = ["standalone"]
 
 pytestmark = pytest.mark.usefixtures("no_aws_variables")
 
@@ -207,3 +215,56 @@ def test_config_show_has_the_stores_but_no_secret(tmp_path):
     assert values["object_store"] == {"value": "s3://bucket", "from": "MAGNETAR_OBJECT_STORE"}
     assert values["object_store_credentials"]["value"] == str(tmp_path / "ID")
     assert refused.exit_code == 2 and "hush" not in shown.output + refused.output
+
+
+@pytest.mark.parametrize("kind", ["folder", "bucket"])
+async def test_a_standalone_offloads_and_reads_a_topic(kind, request, tmp_path, monkeypatch):
+    options = {"object_store": str(tmp_path / "objects")}
+    if kind == "bucket":
+        options = bucket_options(request.getfixturevalue("s3"), tmp_path)
+    stores, any_port = ObjectStores.of(options, create_folders=True), Address("127.0.0.1", 0)
+    often = {"maintenance_interval_s": 0.1}
+    settings = Standalone(tmp_path / "data", any_port, any_port, settings=often, stores=stores)
+    payloads = [b"message %d" % number for number in range(11)]
+    policies = {
+        "max_ledger_entries": 10,
+        "offload_threshold_bytes": 0,
+        "offload_deletion_lag_ms": 0,
+    }
+    real_get, read = stores.objects.get, []
+
+    async def get(key, offset, length):
+        read.append(await real_get(key, offset, length))
+        return read[-1]
+
+    async def free_bookies(steps, info):
+        await real_free(steps, info)
+        freed.set()
+
+    real_free, freed = OffloadedLedgers.free_bookies, asyncio.Event()
+    monkeypatch.setattr(OffloadedLedgers, "free_bookies", free_bookies)
+    monkeypatch.setattr(stores.objects, "get", get)
+    async with (
+        serve_standalone(settings) as ready,
+        Client(f"magnetar://{ready.rsplit(' ', 1)[1]}") as client,
+        asyncio.timeout(60),
+    ):
+        await client.admin.topics.create("t")
+        await client.admin.policies.set(policies, topic="t")
+        async with await client.create_producer("t") as producer:
+            for payload in payloads:
+                await producer.send(payload)
+        await freed.wait()
+        await client.admin.topics.unload("t")
+        read.clear()
+
+        reader = await client.create_reader("t", MessageId.earliest)
+        assert [(await reader.read_next()).data for _ in payloads] == payloads
+        assert payloads[0] in b"".join(read)
+
+
+@pytest.mark.extended
+def test_one_option_makes_a_standalone_create_its_folder(standalone, tmp_path):
+    standalone.start("--object-store", str(tmp_path / "new" / "objects"))
+
+    assert (tmp_path / "new" / "objects").is_dir()

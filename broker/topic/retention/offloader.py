@@ -271,7 +271,8 @@ class Offloader:
             # Loading a topic replays what follows the checkpoint, and must not need the store.
             if Position(ledger_id, EntryId(info.entries - 1)) > host.state.checkpoint_position:
                 await host.write_checkpoint()
-            await steps.upload(info, summary_of)
+            size_bytes = log.bytes_of(info) or host.policies.max_ledger_bytes  # 0 means unknown
+            await steps.upload(replace(info, size_bytes=size_bytes), summary_of)
         info = log.record.ledger(ledger_id)
         if info and _is_to_be_freed(info, host.policies, self._context.clock.wall_ms()):
             await steps.free_bookies(info)

@@ -44,6 +44,8 @@ _STATUS: Final = re.compile(r"status code: (\d{3}[A-Za-z ]*)")
 _CODE: Final = re.compile(r"<Code>([^<]*)</Code>")
 _MESSAGE: Final = re.compile(r"<Message>([^<]*)</Message>")
 _CAUSE: Final = re.compile(r'(?:message: |error: |^\s*)"([^"\n]+)",$|error: (\w+\(\s*\w+)', re.M)
+_ATTEMPTS: Final = re.compile(r"Error performing \w+ (\w+://[^/\s]+).* - (?:HTTP error: )?")
+"""obstore's durations are left out, so that callers can tell that an error has not changed."""
 _QUERY: Final = re.compile(r"\?\S+")
 
 
@@ -256,7 +258,6 @@ def _reason(error: Exception) -> str:
     text = str(error)
     parts = [found[1].strip() for one in (_STATUS, _CODE, _MESSAGE) if (found := one.search(text))]
     if not parts:
-        parts = [_QUERY.sub("", text.partition("\n")[0]).removeprefix("Generic S3 error: ")]
-        parts[0] = re.sub(r" in [\d.]+\w+s\b.* - ", ": ", parts[0])
+        parts = [_ATTEMPTS.sub(r"\1: ", text.partition("\n")[0]).removeprefix("Generic S3 error: ")]
         parts += ["".join("".join(one).split("\n")) for one in _CAUSE.findall(text)[-1:]]
     return _QUERY.sub("", " ".join(": ".join(parts).split()))[-MAX_REASON_LENGTH:]

@@ -171,7 +171,7 @@ async def test_a_server_that_is_down_fails_every_request(no_aws_variables, monke
         endpoint = f"http://127.0.0.1:{closed.getsockname()[1]}"
         store = S3Store(Bucket("b", endpoint=endpoint, keys=lambda: KEYS))
 
-        await all_requests_fail(store, "Connection refused")
+        await all_requests_fail(store, f"{endpoint}: error sending request: Connection refused")
 
 
 async def test_an_error_leaves_out_a_token_that_the_response_repeats(s3):
