@@ -151,7 +151,9 @@ async def test_a_private_authority_is_trusted_only_if_it_is_named(s3, tmp_path, 
         with pytest.raises(ObjectStoreError, match="UnknownIssuer"):
             await put_bytes(ObjectStores.of(options).objects, "key", b"")
 
-        options["object_store_trust_certs"] = str(tmp_path / "ca.pem")
+        named = options | {"object_store_trust_certs": str(tmp_path / "ca.pem")}
+        await put_bytes(ObjectStores.of(named).objects, "key", b"")
+        monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
         await put_bytes(ObjectStores.of(options).objects, "key", b"")
 
 

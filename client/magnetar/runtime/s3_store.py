@@ -260,4 +260,4 @@ def _reason(error: Exception) -> str:
     if not parts:
         parts = [_ATTEMPTS.sub(r"\1: ", text.partition("\n")[0]).removeprefix("Generic S3 error: ")]
         parts += ["".join("".join(one).split("\n")) for one in _CAUSE.findall(text)[-1:]]
-    return _QUERY.sub("", " ".join(": ".join(parts).split()))[-MAX_REASON_LENGTH:]
+    return _QUERY.sub("", " ".join(": ".join(parts).split()))[:MAX_REASON_LENGTH]

@@ -9,7 +9,8 @@ import pytest
 from broker.api.requests import InitialPosition
 from ledger.position import BEFORE_FIRST
 from magnetar.errors import EntryUnknown, LedgerNotFound, NotSupported
-from magnetar.runtime.object_store import ObjectStoreError
+from magnetar.runtime.folder_store import FolderStore
+from magnetar.runtime.object_store import ObjectStoreError, put_bytes
 from metadata import paths
 from metadata.restorations import Restorations
 from tenants.policies import TopicPolicies
@@ -162,6 +163,18 @@ async def test_a_broker_with_another_store_offloads_nothing(made):
 
     await until(lambda: "same bucket or shared folder" in topic.offloader.last_error)
     assert (tiers(topic), made.object_store.objects) == (["both"] * 3, {})
+
+
+async def test_a_copy_of_the_store_can_replace_it(made, tmp_path):
+    node = await with_store(made)
+    assert tiers(await offloaded(await filled(node))) == ["store"] * 3
+    await made.kill(node)
+    old, made.object_store = made.object_store, FolderStore(tmp_path)
+    for key, content in old.objects.items():
+        await put_bytes(made.object_store, key, content)
+    old.down = True
+
+    await read_all(await with_store(made, name="b2"))
 
 
 async def test_only_a_missing_object_beside_the_marker_is_a_loss(made):
