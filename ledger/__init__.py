@@ -47,6 +47,7 @@ The logs of a topic:
 - ``spill_store``: stores what does not fit into the memory of a temporary queue
 - ``run_writer``: writes a ledger of sorted delayed, compacted, retained or spilled messages
 - ``offloaded_ledgers``: moves closed ledgers to an object store
+- ``moved_ledgers``: finds the objects that a restored or outdated record does not name
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
 - ``warm_start``: prepares a broker to take over a topic quickly
 

@@ -140,6 +140,7 @@ class LedgerStore:
         self.limits = limits or LedgerLimits()
         self.clock = clock
         self.bookies = bookies
+        self.metadata = ledgers.store
         self._client = client
         self._random = random
         self._placement = Placement(random)

@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
 from typing import ClassVar, Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
@@ -25,6 +26,7 @@ from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.invariant import invariant
 from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
+from ledger.moved_ledgers import MovedLedgers, longer_object, with_moved
 from ledger.offload.reader import OffloadedReader
 from ledger.offload.waiting import StoreUnavailable
 from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
@@ -37,7 +39,14 @@ from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
 from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
 from magnetar.concurrency.together import all_done
-from magnetar.errors import EntryNotFound, EntryUnknown, LedgerError, LedgerFenced, LedgerNotFound
+from magnetar.errors import (
+    EntryDamaged,
+    EntryNotFound,
+    EntryUnknown,
+    LedgerError,
+    LedgerFenced,
+    LedgerNotFound,
+)
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -146,6 +155,11 @@ class ManagedLog(LogPositions):
             StateLog.recover(owned.record.state_ledgers, ledgers, warm.state),
             ScheduleLog.recover(owned.record.schedule_ledgers, ledgers),
         )
+        for ledger_id, (entries, _) in [*recovered.items()]:
+            if (moved := await longer_object(ledgers, offloading, ledger_id, entries)) is not None:
+                await owned.update(partial(with_moved, moved))
+                await delete_doomed(owned, ledgers)
+                del recovered[ledger_id]
         if recovered:
             now_ms = clock.wall_ms()
             await owned.update(lambda record: _with_ended(record, recovered, now_ms, now_ms))
@@ -228,6 +242,11 @@ class ManagedLog(LogPositions):
     def offloaded_ledgers(self, offloading: Offloading) -> OffloadedLedgers:
         """Return the steps that move the topic's ledgers to the object store."""
         return OffloadedLedgers(self._owned, self._ledgers, offloading, self.update_record)
+
+    @cached_property
+    def moved(self) -> MovedLedgers:
+        """The search for ledgers that were offloaded, although the record does not say so."""
+        return MovedLedgers(self._owned, self._ledgers, self._offloading, self.update_record)
 
     def offloaded_reader(self, info: LedgerInfo) -> OffloadedReader:
         """Return a reader of the ledger's object. Raises StoreUnavailable without a store."""
@@ -532,18 +551,24 @@ class ManagedLog(LogPositions):
             try:
                 entries = await self._read_bookies(position, max_entries, max_bytes)
                 return [entry.body for entry in entries]
-            except (EntryNotFound, EntryUnknown, LedgerNotFound):
+            except (EntryNotFound, EntryUnknown, LedgerNotFound) as error:
                 info = self.record.ledger(position.ledger_id)  # it may have moved meanwhile
-                if info is None or info.offload is None:
-                    raise
-                if info.on_bookies:
+                if info is not None and info.offload is not None and info.on_bookies:
                     with suppress(LedgerNotFound):  # a lost object says nothing about the bookies
                         return await self._read_object(info, position, max_entries, max_bytes)
-                    raise EntryUnknown(
-                        f"cannot read ledger {info.ledger_id} from the bookies or from its object"
-                    ) from None
+                if info is None or (info.on_bookies and not await self._has_moved(info, error)):
+                    raise
+                if (info := self.record.ledger(position.ledger_id)) is None:
+                    raise
         self._readers.pop(position.ledger_id, None)
         return await self._read_object(info, position, max_entries, max_bytes)
+
+    async def _has_moved(self, info: LedgerInfo, error: LedgerError) -> bool:
+        """Search the store before reporting a loss, or any failure after a restore (O7)."""
+        is_lost = isinstance(error, EntryNotFound | EntryDamaged | LedgerNotFound)
+        if not is_lost and (info.offload or info.ledger_id >= (self._restored_below or 0)):
+            return False
+        return await self.moved.find(info.ledger_id, is_lost=is_lost)
 
     async def _read_object(
         self, info: LedgerInfo, position: Position, max_entries: int, max_bytes: int

@@ -45,7 +45,7 @@ class OffloadedLedgers:
         store, ledger_id = self._store, info.ledger_id
         topic, block_bytes = self._owned.record.name, store.limits.block_bytes
         builder = ObjectBuilder(ledger_id, topic, EntryId(0), block_bytes, summarize)
-        name = await store.new_name()
+        name = await self._cleaner.new_name(ledger_id)
         target = await store.object(ledger_id, name)
         entries = entries_of(await self._ledgers.open(ledger_id), EntryId(0), info.entries)
         try:
@@ -73,7 +73,8 @@ class OffloadedLedgers:
     async def verify(self, info: LedgerInfo) -> None:
         """Check a ledger's object again. If it is missing or damaged, the ledger loses its offload.
 
-        The bookies must still have the ledger.
+        It keeps its offload unless the bookies return every entry, because the next read of the
+        object may be right.
         """
         assert info.offload is not None and info.on_bookies
         await self._store.check_marker()
@@ -82,6 +83,9 @@ class OffloadedLedgers:
             index = await source.verify(info.offload.size_bytes, self._store.throttle.spend)
             check_matches(index, info)
         except (ObjectDamaged, ObjectNotFound):
+            ledger = await self._ledgers.open(info.ledger_id)
+            async for bodies in entries_of(ledger, EntryId(0), info.entries):
+                await self._store.throttle.spend(sum(map(len, bodies)))
             await self._change(info.ledger_id, lambda now: replace(now, offload=None))
             self._cleaner.failed(info.ledger_id, info.offload.name)
             raise

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from magnetar.errors import InvalidFrame, NotFound
+from magnetar.errors import BadVersion, ConnectionLoss, InvalidFrame, NotFound
 from metadata import paths
-from metadata.cas import create_settled, put_settled
+from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore
 
@@ -74,17 +75,33 @@ class ObjectStoreRecord:
 
     folder: str
     marker: str
+    known_below: int = field(default=0, kw_only=True)
+    """This cluster has uploaded no ledger with this or a higher id (O8)."""
+    taken: tuple[str, ...] = field(default=(), kw_only=True)
+    """The other generations whose objects the generation `taken_by` has taken over (O6)."""
+    taken_by: str = field(default="", kw_only=True)
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
 
 
 def encode_object_store(record: ObjectStoreRecord) -> bytes:
-    return encode_record({"folder": record.folder, "marker": record.marker}, record.unknown_fields)
+    fields: dict[str, Json] = {"folder": record.folder, "marker": record.marker}
+    fields["known_below"] = record.known_below
+    if record.taken:
+        fields |= {"taken": [*record.taken], "taken_by": record.taken_by}
+    return encode_record(fields, record.unknown_fields)
 
 
 def decode_object_store(value: bytes) -> ObjectStoreRecord:
     """Raises InvalidFrame if the record is malformed, and NotSupported if its format is newer."""
     reader = RecordReader("object store", value)
-    return ObjectStoreRecord(reader.text("folder"), reader.text("marker"), reader.rest())
+    return ObjectStoreRecord(
+        reader.text("folder"),
+        reader.text("marker"),
+        known_below=reader.number("known_below", 0),
+        taken=reader.texts("taken"),
+        taken_by=reader.text("taken_by", ""),
+        unknown_fields=reader.rest(),
+    )
 
 
 class ObjectStoreRepository:
@@ -109,5 +126,18 @@ class ObjectStoreRepository:
 
         A server of ZooKeeper may lag behind, but not behind a write of the reading session.
         """
-        found = await self._store.get(paths.OBJECT_STORE)
-        await put_settled(self._store, paths.OBJECT_STORE, found.value, found.version)
+        await self.update(lambda record: record)
+
+    async def note_known(self, below: int) -> None:
+        """Raise `known_below`. Raises NotFound."""
+        await self.update(lambda now: replace(now, known_below=max(now.known_below, below)))
+
+    async def update(self, change: Callable[[ObjectStoreRecord], ObjectStoreRecord]) -> None:
+        """Apply a pure function to the record, and write the result. Raises NotFound."""
+        for _ in range(MAX_ATTEMPTS):
+            found = await self._store.get(paths.OBJECT_STORE)
+            value = encode_object_store(change(decode_object_store(found.value)))
+            with suppress(BadVersion):
+                await put_settled(self._store, paths.OBJECT_STORE, value, found.version)
+                return
+        raise ConnectionLoss(f"cannot write {paths.OBJECT_STORE}: too many concurrent writers")

@@ -461,8 +461,13 @@ class TopicRepository:
         return self._store.watch(paths.topic(name), callback, known)
 
 
-async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
-    """Yield the record of every topic, including topics whose namespace record is missing."""
+async def all_topics(
+    store: MetadataStore, damaged: dict[str, InvalidFrame] | None = None
+) -> AsyncIterator[TopicRecord]:
+    """Yield the record of every topic, including topics whose namespace record is missing.
+
+    A damaged record raises InvalidFrame, or is added to `damaged` if that is given.
+    """
     topics = TopicRepository(store)
 
     async def read(name: str) -> TopicRecord | None:
@@ -470,8 +475,11 @@ async def all_topics(store: MetadataStore) -> AsyncIterator[TopicRecord]:
             found = await topics.get(name)
         except NotFound:
             return None
-        except InvalidFrame:
-            raise
+        except InvalidFrame as error:
+            if damaged is None:
+                raise
+            damaged[name] = error
+            return None
         except InvalidArgument:  # partitioned: its partitions are listed too
             return None
         return found[0]

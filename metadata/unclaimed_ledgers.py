@@ -26,6 +26,8 @@ class Claim(Enum):
     """There is no decision yet, so bookies keep the ledger."""
     DROPPED = "dropped"
     """An operator has decided to delete the ledger, so bookies delete it."""
+    ADOPTING = "adopting"
+    """A topic is about to get the ledger, so its object is kept. To bookies it is as if dropped."""
 
 
 class UnclaimedLedgers:
@@ -80,12 +82,15 @@ class UnclaimedLedgers:
         """Return the sorted ids of the ledgers that await an operator's decision after a metadata
         restore.
         """
-        found = []
+        return [one for one, claim in (await self.claims()).items() if claim is Claim.OPEN]
+
+    async def claims(self) -> dict[LedgerId, Claim]:
+        """Return the state of every ledger that was reported or decided, in the order of ids."""
+        found = {}
         for name in await child_names(self._store, paths.UNCLAIMED_LEDGERS):
             ledger_id = LedgerId(int(name, 16))
             value = (await self._store.get(paths.unclaimed_ledger(ledger_id))).value
-            if _decode_claim(value) is Claim.OPEN:
-                found.append(ledger_id)
+            found[ledger_id] = _decode_claim(value)
         return found
 
     async def drop(self, ledger_id: LedgerId) -> None:
@@ -95,6 +100,28 @@ class UnclaimedLedgers:
         Bookies delete the ledger only if it still has no record. Raises NotFound if another caller
         has already decided about the ledger.
         """
+        await self._decide(ledger_id, _encode_claim(Claim.DROPPED))
+
+    async def begin_adoption(self, ledger_id: LedgerId, now_ms: int) -> None:
+        """Like `drop`, but the ledger's object is kept until `end_adoption` or `undo_drop`."""
+        # Bookies of older releases know only two states, and ignore the other field.
+        value = encode_record({"claim": Claim.DROPPED.value, "adopting_ms": now_ms})
+        await self._decide(ledger_id, value)
+
+    async def end_adoption(self, ledger_id: LedgerId) -> None:
+        """Record that a topic lists the ledger."""
+        path = paths.unclaimed_ledger(ledger_id)
+        version = (await self._store.get(path)).version
+        await put_settled(self._store, path, _encode_claim(Claim.DROPPED), version)
+
+    async def reopen(self, ledger_id: LedgerId, before_ms: int) -> None:
+        """Make the ledger unclaimed again, if an adoption that began before that time is open."""
+        path = paths.unclaimed_ledger(ledger_id)
+        record = await self._store.get(path)
+        if 0 < RecordReader("unclaimed ledger", record.value).number("adopting_ms", 0) < before_ms:
+            await put_settled(self._store, path, _encode_claim(Claim.OPEN), record.version)
+
+    async def _decide(self, ledger_id: LedgerId, value: bytes) -> None:
         path = paths.unclaimed_ledger(ledger_id)
         record = await self._store.get(path)
         if _decode_claim(record.value) is not Claim.OPEN:
@@ -102,7 +129,7 @@ class UnclaimedLedgers:
                 f"cannot drop ledger {ledger_id}: another command has already dropped it"
             )
         try:
-            await put_settled(self._store, path, _encode_claim(Claim.DROPPED), record.version)
+            await put_settled(self._store, path, value, record.version)
         except BadVersion:
             raise NotFound(
                 f"cannot drop ledger {ledger_id}: another command changed its status at the same"
@@ -137,7 +164,10 @@ def _encode_claim(claim: Claim) -> bytes:
 
 
 def _decode_claim(value: bytes) -> Claim:
-    text = RecordReader("unclaimed ledger", value).text("claim")
+    reader = RecordReader("unclaimed ledger", value)
+    if reader.take("adopting_ms") is not None:
+        return Claim.ADOPTING
+    text = reader.text("claim")
     try:
         return Claim(text)
     except ValueError:

@@ -186,6 +186,7 @@ RULES: Final[Mapping[str, Need]] = {
     "ledgers.list": Need.CLUSTER,
     "ledgers.adopt": Need.CLUSTER,
     "ledgers.drop": Need.CLUSTER,
+    "ledgers.take_over": Need.CLUSTER,
     "backups.list": Need.CLUSTER,
     "backups.start": Need.CLUSTER,
     "backups.cancel": Need.CLUSTER,

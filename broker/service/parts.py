@@ -36,6 +36,7 @@ from broker.cluster.ownership.schedule_scanner import ScheduleScanner
 from broker.cluster.ownership.takeovers import TakeoverWatch
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import TopicScanner
+from broker.cluster.restored_objects import RestoredObjects
 from broker.cluster.topic_loader import LogOpener, TopicLoader
 from broker.cluster.topic_locator import TopicLocator
 from broker.features.context import RequestContext
@@ -121,6 +122,11 @@ class BrokerParts:
         self._build_features(context)
         self._build_backups(context)
         self._build_monitoring(context)
+
+    async def _open_if_owner(self, topic: str) -> Topic | None:
+        name = TopicName.parse(topic)
+        await self.locator.lookup(name, "", create=False, must_exist=True, load=True)
+        return self.registry.get(topic)
 
     def _build_metadata_views(self, context: BrokerContext) -> None:
         store, clock, limits = context.store, context.clock, context.settings.limits
@@ -290,6 +296,11 @@ class BrokerParts:
             settings.limits,
             self.claims,
             can_offload=self.offloading is not None,
+        )
+        self.restored_objects = (
+            RestoredObjects(self.offloading.store, context.ledgers, self._open_if_owner)
+            if self.offloading
+            else None
         )
         self.replication_scanner = ReplicationScanner(
             store,

@@ -68,6 +68,8 @@ class BrokerRunner:
             self.spawn(parts.offloading.cleaner.run(), "object cleaner")
             self.spawn(parts.offloading.cleaner.run_sweeps(self._has_lowest_id), "object sweep")
             self.spawn(parts.offloading.store.run_probes(), "missing objects")
+        if parts.restored_objects is not None:
+            self.spawn(parts.restored_objects.run(), "restored objects")
         if sharing is not None:
             self.spawn(sharing.run(self._has_lowest_id), "sharing")
         if context.access.on:

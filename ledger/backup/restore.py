@@ -39,7 +39,7 @@ from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.cluster import read_cluster
 from metadata.ledgers import LedgerRepository, LedgerState
 from metadata.levels import LEVEL
-from metadata.offloads import Offload
+from metadata.offloads import ObjectStoreRepository, Offload
 from metadata.records import encode_record
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
@@ -100,6 +100,8 @@ class Restore:
 
         await for_each(restore, self._manifest.ledgers, LEDGERS_AT_ONCE)
         await for_each(self._replace_offloads, topics, AT_ONCE)
+        if self._offloads:  # or the sweep would take a leftover for an unclaimed ledger (O8)
+            await ObjectStoreRepository(self._store).note_known(max(self._offloads) + 1)
         with suppress(NotFound):
             await delete_settled(self._store, paths.UNFINISHED_RESTORE)
 

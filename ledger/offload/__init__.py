@@ -7,6 +7,9 @@
 - ``reader``: reads the entries of an offloaded ledger
 - ``store``: the cluster's objects, their keys, and the marker that identifies the store
 - ``failures``: a store's errors, with and without the details that only operators get
+- ``generations``: which objects a restored cluster may delete
+- ``search``: finds a ledger's object without a topic's record
+- ``survey``: compares the objects with the topics
 - ``cleaner``: deletes the objects that no topic needs
 - ``limits``: settings
 """

@@ -9,22 +9,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
 from ledger.offload.failures import Failure
+from ledger.offload.generations import Generations
 from ledger.offload.store import OffloadStore, Upload
+from ledger.offload.survey import Survey, survey
 from ledger.offload.transfer import within
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.backups import is_backup_running
+from metadata.ledgers import LedgerRepository
 from metadata.offloads import ObjectStoreRepository
-from metadata.store import MetadataStore
-from metadata.topics import all_topics
+from metadata.store import MetadataStore, SessionState
+from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 MAX_PENDING: Final = 100_000
 """The number of deletions that a broker remembers. The sweep finds the objects of others."""
@@ -32,6 +34,8 @@ AT_ONCE: Final = 16
 RETRY_MIN_S: Final = 0.5
 FIRST_SWEEP_SHARE: Final = 0.1
 """The first sweep comes early, or brokers that restart often would not sweep at all."""
+ADOPTION_TIMEOUT_MS: Final = 600_000
+"""The time after which the ledgers of an interrupted adoption are unclaimed again."""
 
 _log = logging.getLogger(__name__)
 
@@ -48,6 +52,45 @@ class ObjectCleaner:
         self._has_work = asyncio.Event()
         self.failure: Failure | None = None
         """Why the pending deletions fail."""
+        self._unclaimed = UnclaimedLedgers(metadata)
+        self._connection = 0
+        self._compared_in = -1
+        """The connection to the metadata in which the store was last searched for newer objects."""
+        self._raising = asyncio.Lock()
+        metadata.on_session(self._session_changed)
+
+    def _session_changed(self, _: SessionState) -> None:
+        self._connection += 1
+
+    async def new_name(self, ledger_id: LedgerId) -> str:
+        """Return the name for an upload of this ledger, once the sweep may delete that upload (O8).
+
+        Objects with ids from `known_below` on show a restore that no server has noticed. They are
+        reported as unclaimed before that limit rises. Every restore interrupts the connection.
+        """
+        name = await self._store.new_name()
+        repository = ObjectStoreRepository(self._metadata)
+        async with self._raising:
+            record, connection = await repository.read(), self._connection
+            known_below = record.known_below if record else 0
+            if ledger_id < known_below:
+                return name
+            end = max(await LedgerRepository(self._metadata).next_id(), ledger_id + 1)
+            if self._compared_in != connection:
+                own = await self._store.generation()
+
+                def is_newer(upload: Upload) -> bool:
+                    return upload.generation == own and upload.ledger_id >= known_below
+
+                await self._report(await survey(self._store, self._metadata, is_newer))
+                self._compared_in = connection
+            await repository.note_known(end)
+        return name
+
+    async def _report(self, found: Survey) -> None:
+        for ledger_id, uploads in found.unclaimed.items():
+            if any(one.generation == found.generations.own for one in uploads):
+                await self._unclaimed.report(ledger_id)
 
     @property
     def pending(self) -> int:
@@ -97,11 +140,21 @@ class ObjectCleaner:
                 async for upload in self._store.list(ledger_id)
                 if upload.name.startswith(start)
             ]
+            await self._give_up([one for one in uploads if (one.ledger_id, "") in some])
             if not await self._delete(uploads):
                 return False
             for item in some:
                 self._pending.pop(item, None)
         return True
+
+    async def _give_up(self, uploads: Sequence[Upload]) -> None:
+        """Keep the removed ledgers' objects that must stay (O6) from looking unclaimed."""
+        if uploads:
+            generations = await Generations.read(self._metadata)
+            for upload in uploads:
+                is_kept = upload.generation not in generations.owned
+                if is_kept and generations.may_be_unclaimed(upload):
+                    await self._unclaimed.give_up(upload.ledger_id)
 
     async def run_sweeps(self, is_chosen: Callable[[], bool]) -> None:
         """Sweep periodically while this broker is the one that does it, until cancelled."""
@@ -118,37 +171,21 @@ class ObjectCleaner:
 
     async def sweep(self) -> bool:
         """Delete every object that no topic needs. Return False if a backup prevents it."""
-        return await self._delete(await self.unneeded())
-
-    async def unneeded(self) -> list[Upload]:
-        """Return the objects that no topic names, or can name later.
-
-        The objects are listed before the topics are read. All uploads of a ledger that has no
-        verified object yet are left out, because one of them may be about to be recorded.
-        """
         if not await self._store.check_marker():
-            return []
-        uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
-        async for upload in self._store.list():
-            uploads[upload.ledger_id].append(upload)
-        if not uploads:
-            return []
-        await ObjectStoreRepository(self._metadata).sync()
-        found: list[Upload] = []
-        async for topic in all_topics(self._metadata):
-            for info in () if topic.deleting else topic.ledgers:
-                of_ledger = uploads.pop(info.ledger_id, [])
-                if info.offload is not None:
-                    found += [one for one in of_ledger if one.name != info.offload.name]
-        return found + [one for of_ledger in uploads.values() for one in of_ledger]
+            return True
+        found = await survey(self._store, self._metadata)
+        await self._report(found)
+        for ledger_id in found.adopting:
+            await self._unclaimed.reopen(ledger_id, self._clock.wall_ms() - ADOPTION_TIMEOUT_MS)
+        return await self._delete(found.unneeded)
 
     async def _delete(self, uploads: Sequence[Upload]) -> bool:
         if not uploads:
             return True
         if await is_backup_running(self._metadata):
             return False
-        generation = await self._store.generation()
-        own = [one for one in uploads if one.generation == generation]
+        owned = (await Generations.read(self._metadata)).owned
+        own = [one for one in uploads if one.generation in owned]
         for start in range(0, len(own), AT_ONCE):
             await all_done(map(self._delete_one, own[start : start + AT_ONCE]))
         return True

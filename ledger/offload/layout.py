@@ -108,6 +108,8 @@ class Block:
         self.info = info
         self._data = data
         lengths = struct.unpack_from(f">{info.entries}I", data)
+        if info.entries * _LENGTH_BYTES + sum(lengths) != len(data):
+            raise ObjectDamaged(f"the block at byte {info.offset:,} is malformed")
         self._offsets = array("I", accumulate(lengths, initial=info.entries * _LENGTH_BYTES))
 
     def read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[bytes]:
@@ -202,13 +204,17 @@ def decode_index(tail: bytes) -> ObjectIndex:
         raise ObjectDamaged("its index fails its checksum")
     if version != VERSION:
         raise ObjectDamaged(f"it has format {version}, but this release reads only {VERSION}")
-    ledger_id, entry_id, _, name_bytes, *last = _HEAD.unpack_from(data)
+    ledger_id, entry_id, count, name_bytes, *last = _HEAD.unpack_from(data)
     blocks_at = _HEAD.size + name_bytes
+    if not count or len(data) != blocks_at + count * _BLOCK.size:
+        raise ObjectDamaged("its index is malformed")
     blocks, offset = [], 0
     for entries, size_bytes, checksum, *first in _BLOCK.iter_unpack(data[blocks_at:]):
+        if not 0 < entries * _LENGTH_BYTES <= size_bytes:
+            raise ObjectDamaged("its index is malformed")
         blocks.append(
             BlockInfo(entry_id, entries, offset, size_bytes, checksum, EntrySummary(*first))
         )
         entry_id, offset = entry_id + entries, offset + size_bytes
-    topic = data[_HEAD.size : blocks_at].decode()
+    topic = data[_HEAD.size : blocks_at].decode(errors="replace")
     return ObjectIndex(ledger_id, topic, tuple(blocks), EntrySummary(*last))

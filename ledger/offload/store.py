@@ -11,6 +11,7 @@ runs (O6).
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import OrderedDict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -38,6 +39,7 @@ PROBES: Final = 4
 """How often a missing object is requested again before it counts as lost."""
 _LEDGERS: Final = "ledgers"
 _MARKER: Final = "marker-"
+_FINISHED: Final = re.compile(r"[0-9a-f]+-[0-9a-f]+")
 _MARKER_CONTENT: Final = b"This object identifies the store of a Magnetar cluster. Keep it.\n"
 
 
@@ -52,6 +54,11 @@ class Upload(NamedTuple):
     @property
     def generation(self) -> str:
         return self.name.partition("-")[0]
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether this is a whole object, and not what an interrupted put has left."""
+        return _FINISHED.fullmatch(self.name) is not None
 
 
 @dataclass(slots=True)
@@ -100,10 +107,14 @@ class OffloadStore:
 
     async def new_name(self) -> str:
         """Return the name for a new upload. The cluster's first upload creates the marker."""
+        await self.ensure_marker()
+        return await self._random_name()
+
+    async def ensure_marker(self) -> None:
+        """Create the cluster's marker if it has none, and raise an error if the store lacks it."""
         if await self._repository.read() is None:
             await self._create_marker()
         await self.check_marker()
-        return await self._random_name()
 
     async def _random_name(self) -> str:
         return f"{await self.generation()}-{self._random.getrandbits(64):016x}"

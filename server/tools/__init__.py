@@ -5,6 +5,7 @@ Modules, in reading order:
 - `connection`: connects a command to the metadata and the bookies
 - `health`: finds problems by reading only the metadata
 - `fsck`: reads and checks every copy of every ledger
+- `objects`: checks the objects of offloaded ledgers
 - `orphans`: finds and deletes ledgers that no topic uses
 - `decommission`: moves all data off a bookie, so that the bookie can be removed
 - `ledgers`: inspects and reads one ledger

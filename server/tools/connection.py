@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final
 
 from ledger.bookie_client import FramedBookieClient
+from ledger.offload.limits import OffloadLimits
+from ledger.offload.store import OffloadStore
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
@@ -15,6 +17,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
+from server.object_stores import ObjectStores
 from server.security import Security
 
 Cluster = RepairParts
@@ -40,3 +43,11 @@ async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
         parts = RepairParts(store, directory, client, clock, rng, _LIMITS, CopyCounters())
         await parts.roster.refresh()
         yield parts
+
+
+def objects_of(cluster: Cluster, options: Mapping[str, Any]) -> OffloadStore | None:
+    """Return the cluster's objects in the store that a command's options name, if they do."""
+    if (objects := ObjectStores.of(options).objects) is None:
+        return None
+    limits = OffloadLimits(rate_bytes=_LIMITS.rate_bytes)
+    return OffloadStore(objects, cluster.store, cluster.clock, random.SystemRandom(), limits)

@@ -173,7 +173,7 @@ class _Obstacles:
         """
         if new := ledger_ids - self._topics.keys():
             self._topics.update(dict.fromkeys(new, ""))
-            async for topic in all_topics(self._parts.store):
+            async for topic in all_topics(self._parts.store, damaged={}):
                 name = TopicName.parse(topic.name).base.full
                 self._topics.update(dict.fromkeys(new.intersection(topic.every_ledger), name))
         return sorted({self._topics[one] for one in ledger_ids} - {""})

@@ -1,4 +1,4 @@
-"""Checks that each ledger belongs to exactly one topic, and reads every copy of each ledger.
+"""Checks that each ledger belongs to exactly one topic, and checks its copies and its object.
 
 The cluster keeps changing during the check, so a problem is reported only if a second check
 confirms it.
@@ -6,11 +6,12 @@ confirms it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from ledger.offload.store import OffloadStore
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import Copy, copies_of
 from ledger.wire import NEGATIVES, Status
@@ -23,9 +24,12 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import LedgerId
+from magnetar.runtime.object_store import ObjectStoreError
+from metadata.backups import DeferredLedgers
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore
-from metadata.topics import TopicRecord, TopicRepository, all_topics
+from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, all_topics
+from server.tools.objects import NO_STORE, ObjectCheck
 from server.tools.orphans import Orphans
 
 _READ_AT_ONCE: Final = 64
@@ -34,9 +38,9 @@ _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a dama
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A problem with one ledger."""
+    """A problem with one ledger. `ledger_id` is None for a topic's record or the object store."""
 
-    ledger_id: LedgerId
+    ledger_id: LedgerId | None
     problem: str
     topic: str = ""
 
@@ -53,29 +57,50 @@ class Report:
     repaired_ledgers: int = 0
     deleted_orphans: int = 0
     findings: list[Finding] = field(default_factory=list)
+    offloaded_ledgers: int = 0
+    intact_objects: int = 0
+    notes: list[str] = field(default_factory=list)
+    """What was not checked, and what is no problem but takes space."""
 
 
-async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = False) -> Report:
+async def fsck(
+    parts: RepairParts,
+    *,
+    repair: bool = False,
+    discard: bool = False,
+    objects: OffloadStore | None = None,
+    deep: bool = False,
+) -> Report:
     """Check the owner and the copies of every ledger in the cluster.
 
     If `repair` is true, missing copies are added and empty orphans are deleted. An orphan is a
     ledger that no topic uses. If `discard` is also true, orphans with entries are deleted too.
-    Raises MetadataError.
+    Of an object, the index and the size are checked, or with `deep` every byte. Raises
+    MetadataError.
     """
     orphans = Orphans(parts, repair=repair, discard=discard)
     ledger_ids = [ledger_id async for ledger_id in parts.records.list()]
     await orphans.note_creators()
-    owners: dict[LedgerId, str] = {}
+    owners: dict[LedgerId | None, str] = {}
     findings: list[Finding] = []
     listed = set(ledger_ids)
-    async for topic in all_topics(parts.store):
+    damaged: dict[str, InvalidFrame] = {}
+    offloaded: list[tuple[str, LedgerInfo]] = []
+    async for topic in all_topics(parts.store, damaged):
+        offloaded += [
+            (topic.name, one) for one in topic.ledgers if one.offload and not topic.deleting
+        ]
         for ledger_id in topic.every_ledger:
             if (first := owners.setdefault(ledger_id, topic.name)) != topic.name:
                 findings.append(Finding(ledger_id, f"it also belongs to {first}", topic.name))
             if ledger_id not in listed and await _is_missing(parts, topic.name, ledger_id):
                 findings.append(Finding(ledger_id, "its record does not exist", topic.name))
     spilled = await SpilledLedgers(parts.store).all()
-    for ledger_id in sorted(listed - owners.keys() - spilled):
+    listed -= {one async for one in DeferredLedgers(parts.store).list()}  # they await a backup
+    findings += [
+        Finding(None, f"its record is damaged: {why}", one) for one, why in damaged.items()
+    ]
+    for ledger_id in () if damaged else sorted(listed - owners.keys() - spilled):
         if why := await orphans.settle(ledger_id):
             findings.append(Finding(ledger_id, f"no topic uses it; {why}"))
     report = await count_copies(parts, ledger_ids, repair=repair)
@@ -84,7 +109,39 @@ async def fsck(parts: RepairParts, *, repair: bool = False, discard: bool = Fals
         Finding(one.ledger_id, one.problem, owners.get(one.ledger_id, ""))
         for one in report.findings
     ]
+    await check_objects(parts, objects, offloaded, report, deep=deep, with_others=not damaged)
+    if damaged:
+        report.notes.append("orphans were not searched, because a damaged topic may use them")
     return report
+
+
+async def check_objects(
+    parts: RepairParts,
+    objects: OffloadStore | None,
+    offloaded: Sequence[tuple[str, LedgerInfo]],
+    report: Report,
+    *,
+    deep: bool,
+    with_others: bool = False,
+) -> None:
+    """Add the objects of these topics' ledgers to the report, and if asked, all other objects."""
+    report.offloaded_ledgers = len(offloaded)
+    if objects is None:
+        if offloaded:
+            report.notes.append(
+                f"offloaded ledgers were not checked: {len(offloaded):,}; {NO_STORE}"
+            )
+        return
+    check = ObjectCheck(objects, parts.store, deep=deep)
+    try:
+        await objects.check_marker()
+        async for topic, info, problem in check.problems(offloaded):
+            report.findings.append(Finding(info.ledger_id, problem, topic))
+        report.notes += await check.others() if with_others else []
+    except ObjectStoreError as error:
+        report.findings.append(Finding(None, f"cannot check the object store: {error}"))
+    report.offloaded_ledgers -= check.removed
+    report.intact_objects = check.intact
 
 
 async def count_copies(
@@ -101,6 +158,8 @@ async def count_copies(
             if repair:
                 await _repair(parts, ledger_id)
             found = await _check(parts, ledger_id)
+            if found.findings and not await parts.records.exists(ledger_id):
+                continue  # it was offloaded or deleted during the check
             total.repaired_ledgers += repair and not found.findings
         total.ledgers += found.ledgers
         total.copies += found.copies

@@ -2059,27 +2059,20 @@ CATALOG: tuple[Mutant, ...] = (
         "offload_sweep_reads_topics_first",
         "O3: the sweep deletes what was uploaded after it read the topics",
         (
-            "ledger/offload/cleaner.py",
-            "        uploads: defaultdict[",
-            "        topics = [one async for one in all_topics(self._metadata)]\n"
-            "        uploads: defaultdict[",
+            "ledger/offload/survey.py",
+            "    uploads: defaultdict[",
+            "    topics = [one async for one in all_topics(metadata)]\n    uploads: defaultdict[",
         ),
         (
-            "ledger/offload/cleaner.py",
-            "async for topic in all_topics(self._metadata):",
+            "ledger/offload/survey.py",
+            "async for topic in all_topics(metadata):",
             "for topic in topics:",
         ),
     ),
     _offloading(
         "offload_sweep_deletes_running_upload",
         "O3: the sweep does not spare the uploads of a ledger that has no object yet",
-        (
-            "ledger/offload/cleaner.py",
-            "                if info.offload is not None:\n",
-            "                if info.offload is None:\n"
-            "                    found += of_ledger\n"
-            "                else:\n",
-        ),
+        ("ledger/offload/survey.py", "        return []\n", "        return [*uploads]\n"),
     ),
     _offloading(
         "offload_never_swept",

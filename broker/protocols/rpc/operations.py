@@ -195,6 +195,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "ListUnclaimed": "ledgers.list",
     "AdoptLedgers": "ledgers.adopt",
     "DropLedgers": "ledgers.drop",
+    "TakeOverObjects": "ledgers.take_over",
     "StartBackup": "backups.start",
     "GetBackupStatus": "backups.list",
     "CancelBackup": "backups.cancel",

@@ -7,16 +7,17 @@ from typing import Final, NamedTuple
 
 from broker.service.administration.routing import Owner, Routing, Silent
 from broker.service.broker import Broker
-from broker.service.doctor.server_rules import Servers
+from broker.service.doctor.server_rules import OlderObjects, Servers
 from broker.service.monitoring.history import KEPT_MS, BrokerSample, sum_of_brokers
 from broker.service.monitoring.usage import TopicUsage, whole_topics
+from ledger.offload.generations import Generations
 from ledger.repair.roster import Roster
 from magnetar.errors import LedgerNotFound
 from magnetar.ids import LedgerId
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.store import MetadataStore
-from metadata.unclaimed_ledgers import UnclaimedLedgers
+from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 
 SAMPLING_MS: Final = 1_000
 """How long after its time a sample may still be missing at some broker."""
@@ -39,6 +40,7 @@ class ClusterHistory(NamedTuple):
 class ClusterView:
     def __init__(self, broker: Broker, store: MetadataStore, routing: Routing) -> None:
         self._broker = broker
+        self._store = store
         self._routing = routing
         self._bookies = BookieRepository(store)
         self._ledgers = LedgerRepository(store)
@@ -85,13 +87,23 @@ class ClusterView:
         """Read the state of the servers. Raises MetadataError."""
         running = {one.bookie_id: one for one in await self._bookies.list()}
         roster = Roster(running, leaving=frozenset(await self._bookies.leaving()))
+        claims, older = await self._unclaimed.claims(), []
+        if (restored := self._broker.parts.restored_objects) and (found := restored.latest):
+            claims = dict.fromkeys(found.unclaimed, Claim.OPEN) | claims
+            now = await Generations.read(self._store)
+            older = [
+                OlderObjects(generation, size_bytes, generation in now.ancestors)
+                for generation, size_bytes in sorted(found.size_bytes.items())
+                if now.is_undecided(generation)
+            ]
         return Servers(
             self._broker.directory.all(),
             sorted({*running, *await self._bookies.known()}),
             roster,
             await self._broker.ledger_census.counts(roster, census_wait_s),
-            len(await self._unclaimed.list()),
+            sum(claim is Claim.OPEN for claim in claims.values()),
             (await self._broker.resolver.of_cluster()).ack_quorum,
+            older,
         )
 
     async def ledger(self, ledger_id: int) -> LedgerMetadata | None:

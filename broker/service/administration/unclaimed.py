@@ -1,16 +1,26 @@
-"""Manages unclaimed ledgers, which exist on bookies but not in metadata restored from a backup.
+"""Manages unclaimed ledgers, which exist on bookies or as objects, but not in restored metadata.
 
-An operator lists these ledgers, and either turns them into a new topic or deletes them (R19).
+An operator lists these ledgers, and either turns them into a new topic or deletes them (R19, O8).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import AsyncIterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.topic.compaction.adoption import first_of_block, run_in
+from broker.topic.retention.offloader import NO_STORE
 from ledger.driver import LedgerStore, ReadHandle
+from ledger.moved_ledgers import require_no_store
+from ledger.offload.generations import is_generation
+from ledger.offload.layout import ObjectDamaged
+from ledger.offload.search import FoundObject, best_of
+from ledger.offload.store import OffloadStore, Upload
+from ledger.offload.survey import survey
+from ledger.offload.transfer import entries_of
 from ledger.quorum import Quorums
 from magnetar.admin.values import UnclaimedLedger
 from magnetar.entry import Flag, parse_header, parse_prefix
@@ -19,6 +29,7 @@ from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
     NotFound,
+    NotSupported,
     ResourceExists,
     ResourceNotFound,
     TopicNotFound,
@@ -26,6 +37,8 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.topic import TopicName
 from metadata.compaction import CompactedRun, Compaction
+from metadata.ledgers import LedgerRepository
+from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRepository
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -35,8 +48,7 @@ from tenants.resolver import PolicyResolver
 MESSAGES = "messages"
 COMPACTED = "compacted messages"
 OTHER = "topic state, not messages"
-READ_ENTRIES = 1_000
-READ_BYTES = 4 << 20
+DESCRIBED_AT_ONCE = 32
 
 
 class UnclaimedAdministration:
@@ -51,7 +63,10 @@ class UnclaimedAdministration:
         ledgers: LedgerStore,
         catalog: TopicCatalog,
         resolver: PolicyResolver,
+        objects: OffloadStore | None,
     ) -> None:
+        self._store = store
+        self._objects = objects
         self._unclaimed = UnclaimedLedgers(store)
         self._topics = TopicRepository(store)
         self._ledgers = ledgers
@@ -63,10 +78,57 @@ class UnclaimedAdministration:
 
         A ledger is unclaimed if it exists on bookies but not in metadata restored from a backup.
         """
-        return [
-            _described(ledger_id, *await self._ledgers.inspect(ledger_id))
-            for ledger_id in await self._unclaimed.list()
-        ]
+        found, described = [*(await self._all()).items()], list[UnclaimedLedger]()
+        for start in range(0, len(found), DESCRIBED_AT_ONCE):
+            some = found[start : start + DESCRIBED_AT_ONCE]
+            described += await asyncio.gather(*(self._describe(*one) for one in some))
+        return described
+
+    async def _all(self) -> dict[LedgerId, Sequence[Upload]]:
+        """Return the unclaimed ledgers in the order of their ids, each with its objects."""
+        found: dict[LedgerId, Sequence[Upload]] = dict.fromkeys(await self._unclaimed.list(), ())
+        if self._objects is not None:
+            found.update((await survey(self._objects, self._store)).unclaimed)
+        return dict(sorted(found.items()))
+
+    async def _describe(self, ledger_id: LedgerId, uploads: Sequence[Upload]) -> UnclaimedLedger:
+        described = _described(ledger_id, *await self._ledgers.inspect(ledger_id))
+        try:
+            if (found := await self._object(uploads)) is None:
+                return described
+        except ObjectDamaged as error:
+            return described if described.entries else UnclaimedLedger(ledger_id, 0, str(error))
+        index = found.contents
+        first_ms = index.blocks[0].first.append_time_ms
+        entries = max(index.end_entry, described.entries)
+        return UnclaimedLedger(
+            ledger_id, entries, MESSAGES, described.producer, first_ms, index.topic
+        )
+
+    async def _object(self, uploads: Sequence[Upload], verify: bool = False) -> FoundObject | None:
+        return await best_of(self._objects, uploads, verify=verify) if self._objects else None
+
+    async def take_over(self, generations: Sequence[str] = ()) -> int:
+        """Let this cluster delete the objects of other generations, and return their number (O6).
+
+        By default these are the generations that its metadata comes from. Raises NotSupported
+        without a store, and ResourceNotFound if a generation has no objects of another cluster.
+        """
+        if self._objects is None:
+            raise NotSupported(NO_STORE)
+        found = await survey(self._objects, self._store)
+        others = found.objects.keys() - {found.generations.own}
+        if unknown := [one for one in generations if one not in others or not is_generation(one)]:
+            raise ResourceNotFound(
+                f"the store has no objects of another generation {unknown[0]!r}; it has those of:"
+                f" {', '.join(sorted(others)) or 'none'}"
+            )
+        wanted = {*generations} or found.generations.ancestors
+        if count := sum(found.objects[one] for one in wanted):
+            await self._objects.ensure_marker()
+            taken = partial(_with_taken, found.generations.own, sorted(wanted))
+            await ObjectStoreRepository(self._store).update(taken)
+        return count
 
     async def drop(self, ledger_ids: Sequence[int]) -> int:
         """Delete the given unclaimed ledgers, and return how many were deleted.
@@ -75,6 +137,7 @@ class UnclaimedAdministration:
         """
         wanted = await self._checked_ids(ledger_ids)
         for ledger_id in wanted:
+            await self._unclaimed.report(ledger_id)  # no bookie reports an object
             await self._unclaimed.drop(ledger_id)
             await self._ledgers.undo_adoption(ledger_id)
         return len(wanted)
@@ -103,21 +166,48 @@ class UnclaimedAdministration:
         infos: list[LedgerInfo] = []
         runs: list[CompactedRun] = []
         end = -1
-        for ledger_id in ledger_ids:
-            found = await self._ledgers.adopt(ledger_id, quorums)
-            if (compacted := await run_in(found)) is not None:
+        if self._objects is None:
+            await require_no_store(self._ledgers)
+        reported = {*await self._unclaimed.list()}
+        for ledger_id, uploads in ledger_ids.items():
+            found = await self._source(ledger_id, uploads, quorums, ledger_id in reported)
+            if isinstance(found, FoundObject):
+                info, entries = found.info(self._ledgers.clock.wall_ms()), found.entries()
+                _require_next(ledger_id, info.first_ordinal, end)
+                end = found.contents.last.first_ordinal + found.contents.last.messages
+            elif (compacted := await run_in(found)) is not None:
                 runs.append(compacted)
+                continue
             else:
                 info, end = await _measured(found, end)
-                infos.append(info)
-                if not skip_transactional:
-                    await _refuse_transactional(found)
+                entries = entries_of(found, EntryId(0), info.entries)
+            infos.append(info)
+            if not skip_transactional:
+                await _refuse_transactional(ledger_id, entries)
         if not runs:
             await self._create_topic(name, infos, end, None)
             return end - infos[0].first_ordinal
         run = _only_run(runs, infos, end)
         await self._create_topic(name, infos, max(end, run.horizon), run)
         return run.messages + max(end - run.horizon, 0)
+
+    async def _source(
+        self, ledger_id: LedgerId, uploads: Sequence[Upload], quorums: Quorums, is_reported: bool
+    ) -> ReadHandle | FoundObject:
+        """Return the ledger on the bookies, or its object if that has more.
+
+        The object is verified if bookies may have a part of the ledger, which they will delete.
+        """
+        found = await self._object(uploads)
+        if found is None or (await self._ledgers.inspect(ledger_id))[0]:
+            ledger = await self._ledgers.adopt(ledger_id, quorums)
+            if found is None or ledger.last_entry + 1 >= found.contents.end_entry:
+                return ledger
+            is_reported = True
+        found = await self._object(uploads, verify=is_reported)
+        assert found is not None
+        await self._ledgers.undo_adoption(ledger_id)
+        return found
 
     async def _create_topic(
         self, name: TopicName, infos: Sequence[LedgerInfo], end: int, run: CompactedRun | None
@@ -129,9 +219,14 @@ class UnclaimedAdministration:
         """
         taken: list[LedgerId] = []
         may_have_them = False
+        if self._objects is not None and any(info.offload for info in infos):
+            await self._objects.ensure_marker()
+            # The ledgers of an original that continued may have higher ids than this cluster's.
+            await LedgerRepository(self._store).skip_to(LedgerId(infos[-1].ledger_id + 1))
         try:
             for ledger_id in (*(info.ledger_id for info in infos), *Compaction(run).ledgers):
-                await self._unclaimed.drop(ledger_id)
+                await self._unclaimed.report(ledger_id)
+                await self._unclaimed.begin_adoption(ledger_id, self._ledgers.clock.wall_ms())
                 taken.append(ledger_id)
             await self._catalog.create_topic(name)
             record, version = await self._topics.get(name.full)
@@ -153,23 +248,30 @@ class UnclaimedAdministration:
                 for ledger_id in taken:
                     await self._unclaimed.undo_drop(ledger_id)
             raise
+        for ledger_id in taken:
+            await self._unclaimed.end_adoption(ledger_id)
 
-    async def _checked_ids(self, wanted: Sequence[int]) -> Sequence[LedgerId]:
-        """Validate the ledger ids, and return them sorted and without duplicates.
+    async def _checked_ids(self, wanted: Sequence[int]) -> Mapping[LedgerId, Sequence[Upload]]:
+        """Validate the ledger ids, and return them sorted, each with its objects.
 
         Raises InvalidArgument if `wanted` is empty, or ResourceNotFound if an id is not in the list
         of unclaimed ledgers.
         """
         if not wanted:
             raise InvalidArgument("no ledger ids were given; name at least one ledger")
-        unclaimed = set(await self._unclaimed.list())
+        unclaimed = await self._all()
         for number in wanted:
             if number not in unclaimed:
                 raise ResourceNotFound(
                     f"ledger {number} is not an unclaimed ledger; list those with"
                     " `magnetar admin ledgers unclaimed`"
                 )
-        return sorted({LedgerId(number) for number in wanted})
+        return {one: unclaimed[one] for one in sorted(map(LedgerId, wanted))}
+
+
+def _with_taken(own: str, wanted: Sequence[str], record: ObjectStoreRecord) -> ObjectStoreRecord:
+    before = record.taken if record.taken_by == own else ()
+    return replace(record, taken=tuple(sorted({*before, *wanted})), taken_by=own)
 
 
 def _only_run(runs: Sequence[CompactedRun], infos: Sequence[LedgerInfo], end: int) -> CompactedRun:
@@ -224,11 +326,7 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
             f"cannot adopt the ledgers: ledger {ledger_id} holds topic state, not messages;"
             " repeat the call without it"
         ) from None
-    if follows not in (-1, first_ordinal):
-        raise InvalidArgument(
-            f"the ledgers are not consecutive: ledger {ledger_id} begins with message"
-            f" {first_ordinal} instead of message {follows}; adopt the ledgers into separate topics"
-        )
+    _require_next(ledger_id, first_ordinal, follows)
     info = LedgerInfo(
         ledger_id,
         last + 1,
@@ -240,17 +338,23 @@ async def _measured(found: ReadHandle, follows: int) -> tuple[LedgerInfo, int]:
     return info, ordinal + count
 
 
-async def _refuse_transactional(found: ReadHandle) -> None:
+def _require_next(ledger_id: LedgerId, first_ordinal: int, follows: int) -> None:
+    if follows not in (-1, first_ordinal):
+        raise InvalidArgument(
+            f"the ledgers are not consecutive: ledger {ledger_id} begins with message"
+            f" {first_ordinal} instead of message {follows}; adopt the ledgers into separate topics"
+        )
+
+
+async def _refuse_transactional(ledger_id: LedgerId, entries: AsyncIterable[list[bytes]]) -> None:
     """Raise InvalidArgument if the ledger has messages that its topic would not deliver (X5)."""
-    count = following = 0
-    while following <= found.last_entry:
-        entries = await found.read(EntryId(following), READ_ENTRIES, READ_BYTES)
-        headers = (parse_header(parse_prefix(one.body)[1]) for one in entries)
+    count = 0
+    async for bodies in entries:
+        headers = (parse_header(parse_prefix(body)[1]) for body in bodies)
         count += sum(one.count for one in headers if one.flags & Flag.TRANSACTION)
-        following += len(entries)
     if count:
         raise InvalidArgument(
-            f"ledger {found.ledger_id} has {count:,} messages of transactions whose outcomes are"
+            f"ledger {ledger_id} has {count:,} messages of transactions whose outcomes are"
             " lost, so not even the committed ones can be delivered; to adopt the other messages,"
             " repeat the call with --skip-transactional"
         )

@@ -73,6 +73,7 @@ class Code(StrEnum):
     BOOKIE_LEAVING = auto()
     LEDGERS_UNDER_REPLICATED = auto()
     LEDGERS_UNCLAIMED = auto()
+    OBJECTS_NOT_TAKEN_OVER = auto()
     BROKER_DRAINING = auto()
     NOT_CHECKED = auto()
     PARTITIONS_DRAINING = auto()

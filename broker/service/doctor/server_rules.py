@@ -10,6 +10,7 @@ from typing import Final
 from broker.service.doctor.findings import (
     CRITICAL,
     LAGGING_S,
+    NOTE,
     WARNING,
     Code,
     duration,
@@ -30,6 +31,15 @@ _LIST_BOOKIES: Final = magnetar("admin bookies list")
 
 
 @dataclass(frozen=True, slots=True)
+class OlderObjects:
+    """The objects of a generation that a restored cluster has not taken over (O6)."""
+
+    generation: str
+    size_bytes: int
+    is_ancestor: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Servers:
     """What the metadata says about the servers. `ledgers` is None until they are counted."""
 
@@ -39,6 +49,7 @@ class Servers:
     ledgers: LedgerCounts | None
     unclaimed_ledgers: int
     ack_quorum: int = 1
+    older_objects: Sequence[OlderObjects] = ()
 
 
 def of_servers(servers: Servers) -> Iterator[Finding]:
@@ -59,6 +70,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
             _LIST_BOOKIES,
         )
     yield from _of_ledgers(servers.ledgers or LedgerCounts(), servers.unclaimed_ledgers)
+    yield from _of_older_objects(servers.older_objects)
     yield from _of_connections(servers.brokers, roster)
     yield from _of_protocols(servers.brokers)
     yield from _of_kafka_listeners(servers.brokers)
@@ -151,6 +163,25 @@ def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
             f"decide about them with `{command}`",
             command,
         )
+
+
+def _of_older_objects(older: Sequence[OlderObjects]) -> Iterator[Finding]:
+    def finding(whose: str, size_bytes: int, *generation: str) -> Finding:
+        return Finding(
+            NOTE if generation else WARNING,
+            Code.OBJECTS_NOT_TAKEN_OVER,
+            f"the object store has {size_bytes:,} bytes {whose}",
+            "retention does not delete them, because that cluster may still need them",
+            "if that cluster is gone, run"
+            f" `{magnetar('admin ledgers take-over', *generation)}`; if it runs, leave them",
+        )
+
+    if size_bytes := sum(one.size_bytes for one in older if one.is_ancestor):
+        yield finding("of the cluster that this one was restored from", size_bytes)
+    for one in older:
+        if not one.is_ancestor:
+            whose = f"of generation {one.generation}, which is a copy or an earlier restore"
+            yield finding(whose, one.size_bytes, one.generation)
 
 
 def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
@@ -15,7 +16,7 @@ from ledger.managed_log import ManagedLog
 from ledger.offload.failures import Failure
 from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
 from ledger.position import Position
-from magnetar.errors import LedgerFenced, MagnetarError, NotSupported
+from magnetar.errors import EntryUnknown, LedgerFenced, MagnetarError, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.levels import OFFLOAD
@@ -255,6 +256,9 @@ class Offloader:
                         continue  # trimmed meanwhile
                     if not isinstance(error, LOST):
                         raise
+                    with suppress(EntryUnknown):
+                        if await log.moved.find(info.ledger_id):
+                            continue
                     lost = error
                 self.failure = None if lost is None else Failure.of(lost)
             if lost is not None:

@@ -16,8 +16,8 @@ from magnetar.wire import admin_pb2 as pb
 class Ledgers:
     """Recovers or deletes unclaimed ledgers, as `client.admin.ledgers`.
 
-    An unclaimed ledger exists on bookies but is missing from the metadata. This happens when the
-    metadata is restored from a backup that is older than the ledger.
+    An unclaimed ledger exists on bookies or in the object store, but is missing from the metadata.
+    This happens when the metadata is restored from a backup that is older than the ledger.
     """
 
     def __init__(self, transport: Transport) -> None:
@@ -59,7 +59,7 @@ class Ledgers:
         return (await invoke(self._transport, "AdoptLedgers", request, pb.CountReply)).count
 
     async def drop(self, ledger_ids: Iterable[int]) -> int:
-        """Let the bookies delete unclaimed ledgers permanently.
+        """Delete unclaimed ledgers permanently. Objects from before a restore await `take_over`.
 
         Args:
             ledger_ids: The ids of the ledgers.
@@ -73,3 +73,23 @@ class Ledgers:
         """
         request = pb.DropLedgersRequest(ledger_ids=ledger_ids)
         return (await invoke(self._transport, "DropLedgers", request, pb.CountReply)).count
+
+    async def take_over(self, generations: Iterable[str] = ()) -> int:
+        """Let a restored cluster delete the objects from before its restore.
+
+        Retention then applies to them, and those that no topic needs are deleted, except unclaimed
+        ones. If the cluster that wrote them still runs, it loses messages.
+
+        Args:
+            generations: The generations to take over, as the names of their objects begin. By
+                default, those that this cluster's metadata comes from.
+
+        Returns:
+            The number of objects in these generations.
+
+        Raises:
+            ResourceNotFound: A generation has no objects, or is this cluster's own.
+            NotSupported: The broker has no object store.
+        """
+        request = pb.TakeOverObjectsRequest(generations=generations)
+        return (await invoke(self._transport, "TakeOverObjects", request, pb.CountReply)).count

@@ -317,6 +317,7 @@ class Ledgers(_Blocking[AsyncLedgers]):
     unclaimed = _blocking(AsyncLedgers.unclaimed)
     adopt = _blocking(AsyncLedgers.adopt)
     drop = _blocking(AsyncLedgers.drop)
+    take_over = _blocking(AsyncLedgers.take_over)
 
 
 class Backups(_Blocking[AsyncBackups]):

@@ -200,7 +200,7 @@ class BookieInfo:
 
 @dataclass(frozen=True, slots=True)
 class UnclaimedLedger:
-    """A ledger that exists on bookies but is missing from the metadata after a restore.
+    """A ledger on bookies or in the object store that is missing from restored metadata.
 
     Attributes:
         ledger_id: The ledger's id.
@@ -210,6 +210,7 @@ class UnclaimedLedger:
         producer: The producer of the first message. Empty if it is unknown.
         first_time_ms: The time when the first message was stored, in milliseconds since the epoch.
             0 if it is unknown.
+        topic: The topic that the ledger was offloaded from. Empty if it has no object.
     """
 
     ledger_id: int
@@ -217,6 +218,7 @@ class UnclaimedLedger:
     holds: str
     producer: str = ""
     first_time_ms: int = 0
+    topic: str = ""
 
 
 @dataclass(frozen=True, slots=True)

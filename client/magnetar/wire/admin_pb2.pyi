@@ -9563,6 +9563,7 @@ class UnclaimedLedger(_message.Message):
     HOLDS_FIELD_NUMBER: _builtins.int
     PRODUCER_FIELD_NUMBER: _builtins.int
     FIRST_TIME_MS_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
     ledger_id: _builtins.int
     entries: _builtins.int
     """According to the bookies that are up."""
@@ -9572,6 +9573,8 @@ class UnclaimedLedger(_message.Message):
     """The producer of the first message."""
     first_time_ms: _builtins.int
     """When the first message was stored."""
+    topic: _builtins.str
+    """The topic that it was offloaded from, if it has an object."""
     def __init__(
         self,
         *,
@@ -9580,10 +9583,11 @@ class UnclaimedLedger(_message.Message):
         holds: _builtins.str = ...,
         producer: _builtins.str = ...,
         first_time_ms: _builtins.int = ...,
+        topic: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "first_time_ms", b"first_time_ms", "holds", b"holds", "ledger_id", b"ledger_id", "producer", b"producer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "first_time_ms", b"first_time_ms", "holds", b"holds", "ledger_id", b"ledger_id", "producer", b"producer", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9640,6 +9644,28 @@ class AdoptLedgersRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AdoptLedgersRequest: _TypeAlias = AdoptLedgersRequest  # noqa: Y015
+
+@_typing.final
+class TakeOverObjectsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def generations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """By default, those that the cluster's metadata comes from."""
+
+    def __init__(
+        self,
+        *,
+        generations: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generations", b"generations"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TakeOverObjectsRequest: _TypeAlias = TakeOverObjectsRequest  # noqa: Y015
 
 @_typing.final
 class DropLedgersRequest(_message.Message):

@@ -829,6 +829,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.TakeOverObjects = channel.unary_unary(
+                '/magnetar.v1.Admin/TakeOverObjects',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverObjectsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+                _registered_method=True)
         self.StartBackup = channel.unary_unary(
                 '/magnetar.v1.Admin/StartBackup',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.StartBackupRequest.SerializeToString,
@@ -1881,6 +1886,13 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TakeOverObjects(self, request, context):
+        """Lets a restored cluster delete the objects of the cluster that it was restored from.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def StartBackup(self, request, context):
         """Starts a backup at this broker, and returns when it has begun.
         """
@@ -2709,6 +2721,11 @@ def add_AdminServicer_to_server(servicer, server):
             'DropLedgers': grpc.unary_unary_rpc_method_handler(
                     servicer.DropLedgers,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'TakeOverObjects': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeOverObjects,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverObjectsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
             ),
             'StartBackup': grpc.unary_unary_rpc_method_handler(
@@ -7029,6 +7046,33 @@ class Admin:
             target,
             '/magnetar.v1.Admin/DropLedgers',
             magnetar_dot_wire_dot_admin__pb2.DropLedgersRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TakeOverObjects(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/TakeOverObjects',
+            magnetar_dot_wire_dot_admin__pb2.TakeOverObjectsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
             options,
             channel_credentials,

@@ -265,6 +265,8 @@ class AdminStub:
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]
     DropLedgers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DropLedgersRequest, _admin_pb2.CountReply]
+    TakeOverObjects: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverObjectsRequest, _admin_pb2.CountReply]
+    """Lets a restored cluster delete the objects of the cluster that it was restored from."""
     StartBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.BackupReply]
     """Starts a backup at this broker, and returns when it has begun."""
     GetBackupStatus: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]
@@ -506,6 +508,8 @@ class AdminAsyncStub(AdminStub):
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     DropLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.DropLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    TakeOverObjects: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverObjectsRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    """Lets a restored cluster delete the objects of the cluster that it was restored from."""
     StartBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.BackupReply]  # type: ignore[assignment]
     """Starts a backup at this broker, and returns when it has begun."""
     GetBackupStatus: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]  # type: ignore[assignment]
@@ -1698,6 +1702,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.DropLedgersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]: ...
+
+    @_abc_1.abstractmethod
+    def TakeOverObjects(
+        self,
+        request: _admin_pb2.TakeOverObjectsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
+        """Lets a restored cluster delete the objects of the cluster that it was restored from."""
 
     @_abc_1.abstractmethod
     def StartBackup(

@@ -57,7 +57,7 @@ async def test_a_ledger_stays_if_its_creator_lists_it_and_stops_during_the_scan(
     await brokers.register(BROKER)
     writer = await world.store.create(Quorums())
 
-    async def overtaken(store):
+    async def overtaken(store, damaged):
         async for topic in scan(store):
             yield topic
         await world.topics.create(TopicRecord(TOPIC, state_ledgers=(writer.ledger_id,)))

@@ -22,3 +22,8 @@ class UnclaimedCalls:
 
     async def DropLedgers(self, request: pb.DropLedgersRequest, reply: pb.CountReply) -> None:
         reply.count = await self._unclaimed.drop(request.ledger_ids)
+
+    async def TakeOverObjects(
+        self, request: pb.TakeOverObjectsRequest, reply: pb.CountReply
+    ) -> None:
+        reply.count = await self._unclaimed.take_over(request.generations)

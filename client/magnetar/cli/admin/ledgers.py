@@ -9,7 +9,7 @@ import typer
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, plain, table, when
+from magnetar.cli.printing import counted, dump, plain, table, when
 
 app = typer.Typer(
     help="Recover ledgers that restored metadata does not list.",
@@ -24,7 +24,7 @@ LedgerIds = Annotated[list[int], typer.Argument(metavar="LEDGER...", min=0, help
 def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """List the ledgers missing from restored metadata.
 
-    Bookies keep these ledgers until you recover them with `adopt` or delete them with `drop`.
+    They stay on the bookies or in the object store until you `adopt` or `drop` them.
     """
     with administration(url) as admin:
         found = admin.ledgers.unclaimed()
@@ -33,6 +33,8 @@ def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
         return
     rows = [plain(one) for one in found]
     for row in rows:
+        if not any(one.topic for one in found):
+            del row["topic"]
         row["first_message"] = when(row.pop("first_time_ms"))
     table(rows, "no unclaimed ledgers")
 
@@ -71,3 +73,27 @@ def drop(ledgers: LedgerIds, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) ->
     confirm(yes, f"deletes all data in ledger {named}", named)
     with administration(url) as admin:
         admin.ledgers.drop(ledgers)
+
+
+@app.command()
+def take_over(
+    generations: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[GENERATION...]",
+            help="Generations, as `magnetar doctor` names them. Default: those that this cluster"
+            " was restored from.",
+        ),
+    ] = None,
+    yes: Yes = False,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Take over the objects from before a restore.
+
+    Run this only if the original cluster is gone. This cluster then deletes its offloaded ledgers
+    once no topic needs them, except unclaimed ones.
+    """
+    confirm(yes, "deletes messages of the original cluster, if that still runs", "take-over")
+    with administration(url) as admin:
+        count = admin.ledgers.take_over(generations or ())
+    typer.echo(f"took over {counted(count, 'object')}")

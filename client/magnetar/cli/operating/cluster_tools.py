@@ -11,6 +11,7 @@ import typer
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
+from magnetar.cli.operating.store_options import OBJECT_STORE_OPTIONS
 from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
 from magnetar.cli.server_packages import load_server_packages
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
+with_store = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS, *OBJECT_STORE_OPTIONS)
 
 
 def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
@@ -82,15 +84,30 @@ def fsck(
             help="Like --repair, but also delete non-empty ledgers that belong to no topic.",
         ),
     ] = False,
+    deep: Annotated[
+        bool,
+        typer.Option(
+            "--deep", help="Read every byte of each offloaded ledger, not only its index."
+        ),
+    ] = False,
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Read and check every copy of every ledger. The exit status is 1 if a problem remains."""
+    if deep and not context.params["object_store"]:
+        raise typer.BadParameter("--deep needs the brokers' --object-store")
     load_server_packages()
+    from server.tools.connection import objects_of
     from server.tools.fsck import fsck
 
     report = run_tool(
         context,
-        lambda cluster: fsck(cluster, repair=repair or discard_orphans, discard=discard_orphans),
+        lambda cluster: fsck(
+            cluster,
+            repair=repair or discard_orphans,
+            discard=discard_orphans,
+            objects=objects_of(cluster, context.params),
+            deep=deep,
+        ),
     )
     dump(output, report) if output.structured else print_report(report)
     raise typer.Exit(1 if report.findings else 0)
@@ -145,6 +162,13 @@ def print_report(report: Report) -> None:
     if report.deleted_orphans:
         typer.echo(f"deleted {counted(report.deleted_orphans, 'ledger')} that no topic used")
     repaired = f" ({report.repaired_ledgers} repaired)" if report.repaired_ledgers else ""
+    for note in report.notes:
+        typer.echo(f"note: {note}")
+    if report.intact_objects:
+        typer.echo(
+            f"{counted(report.offloaded_ledgers, 'offloaded ledger')},"
+            f" {counted(report.intact_objects, 'object')} intact"
+        )
     typer.echo(
         f"{counted(report.ledgers, 'ledger')}{repaired}, {report.intact_copies} of {report.copies}"
         f" copies intact, {counted(len(report.findings), 'problem')}"
@@ -153,5 +177,6 @@ def print_report(report: Report) -> None:
 
 def add_cluster_tools(app: typer.Typer) -> None:
     """Register `fsck`, `cluster health` and `cluster decommission`."""
-    for group, tool in ((app, fsck), (cluster_commands, health), (cluster_commands, decommission)):
-        group.command()(with_credentials(with_json_switch(tool)))
+    app.command()(with_store(with_json_switch(fsck)))
+    for tool in (health, decommission):
+        cluster_commands.command()(with_credentials(with_json_switch(tool)))

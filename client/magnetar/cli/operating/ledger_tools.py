@@ -1,4 +1,4 @@
-"""`magnetar ledger`, which reads one ledger directly from the metadata store and the bookies."""
+"""`magnetar ledger`, which reads one ledger directly from the bookies or the object store."""
 
 from __future__ import annotations
 
@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.cluster_tools import print_report, run_tool, with_credentials
+from magnetar.cli.operating.cluster_tools import (
+    print_report,
+    run_tool,
+    with_credentials,
+    with_store,
+)
 from magnetar.cli.operating.servers import MetadataUrl
 from magnetar.cli.printing import dump, plain, readable, record, table, when
 from magnetar.cli.server_packages import load_server_packages
@@ -42,14 +47,14 @@ def inspect(
         dump(output, found)
         return
     known = {name: value for name, value in plain(found).items() if value is not None}
-    fragments, created_ms = known.pop("fragments"), known.pop("created_ms")
-    record({**known, "created": when(created_ms)})
+    fragments, created_ms = known.pop("fragments"), known.pop("created_ms", None)
+    record(known if created_ms is None else {**known, "created": when(created_ms)})
     typer.echo()
-    table(fragments, "")
+    table(fragments, "it is only in the object store")
 
 
 @app.command()
-@with_credentials
+@with_store
 @with_json_switch
 def verify(
     context: typer.Context,
@@ -63,16 +68,20 @@ def verify(
     """Read and check every copy of a ledger. The exit status is 1 if a problem remains."""
     load_server_packages()
     from server.tools import ledgers
+    from server.tools.connection import objects_of
 
     report = run_tool(
-        context, lambda cluster: ledgers.verify(cluster, LedgerId(ledger), repair=repair)
+        context,
+        lambda cluster: ledgers.verify(
+            cluster, LedgerId(ledger), repair=repair, objects=objects_of(cluster, context.params)
+        ),
     )
     dump(output, report) if output.structured else print_report(report)
     raise typer.Exit(1 if report.findings else 0)
 
 
 @app.command()
-@with_credentials
+@with_store
 def read(
     context: typer.Context,
     ledger: Ledger,
@@ -92,11 +101,13 @@ def read(
         raise typer.BadParameter(f"--last {last} is before --first {first}")
     load_server_packages()
     from server.tools import ledgers
+    from server.tools.connection import objects_of
 
     async def print_entries(cluster: Cluster) -> None:
-        async for entry in ledgers.read(cluster, LedgerId(ledger), first, last):
+        objects = objects_of(cluster, context.params)
+        async for entry in ledgers.read(cluster, LedgerId(ledger), first, last, objects):
             for line in plain(ledgers.messages_in(entry)) or [
-                {"entry_id": entry.entry_id, **readable("body", bytes(entry.body))}
+                {"entry_id": entry.entry_id, **readable("body", entry.body)}
             ]:
                 typer.echo(json.dumps(line))
 

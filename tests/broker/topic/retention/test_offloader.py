@@ -272,7 +272,8 @@ async def test_the_sweep_deletes_only_what_no_topic_can_name(made):
     in_progress = f"{folder}/{topic.log.last_position.ledger_id}/0-1"
     kept = sorted([*store.ledgers, in_progress])
     late = store.ledgers[0].rsplit("/", 1)[0] + "/0-2"
-    store.objects |= dict.fromkeys([in_progress, late, f"{folder}/999/0-3"], b"")
+    of_no_log = f"{folder}/{topic.log.managed.record.state_ledgers[0]}/0-3"
+    store.objects |= dict.fromkeys([in_progress, late, of_no_log], b"")
     cleaner = node.broker.parts.offloading.cleaner
 
     await node.session.create(paths.RUNNING_BACKUP, b"", ephemeral=True)

@@ -1,0 +1,93 @@
+"""Compares the objects in the store with the topics. The sweep, `fsck` and adoption share this."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from ledger.offload.generations import Generations
+from ledger.offload.store import OffloadStore, Upload
+from magnetar.ids import LedgerId
+from metadata.offloads import ObjectStoreRepository
+from metadata.store import MetadataStore
+from metadata.topics import NO_LEDGER_ID, LedgerInfo, all_topics
+from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
+
+
+@dataclass(slots=True)
+class Survey:
+    """The cluster's objects, by what needs them."""
+
+    generations: Generations
+    unneeded: list[Upload] = field(default_factory=list)
+    """The objects that no topic names, or can name later. Some may be another cluster's (O6)."""
+    unclaimed: dict[LedgerId, list[Upload]] = field(default_factory=dict)
+    """The objects of ledgers that restored metadata lacks, and that await a decision (O8)."""
+    adopting: list[LedgerId] = field(default_factory=list)
+    """The ledgers whose adoption has begun, and that no topic lists yet."""
+    maybe_moved: list[tuple[str, LedgerInfo]] = field(default_factory=list)
+    """The ledgers that a topic places on bookies, but that have an object of another generation."""
+    objects: Counter[str] = field(default_factory=Counter)
+    """The number of objects in each generation."""
+    size_bytes: Counter[str] = field(default_factory=Counter)
+    """Their size."""
+
+
+async def survey(
+    store: OffloadStore,
+    metadata: MetadataStore,
+    wanted: Callable[[Upload], bool] = lambda _upload: True,
+) -> Survey:
+    """Classify the wanted objects. Raises ObjectStoreError, MetadataError or InvalidFrame.
+
+    The order keeps a concurrent upload or adoption safe: the objects are listed first, then the
+    claims are read, and then the topics. All uploads of a ledger that has no verified object yet
+    are needed, because one of them may be about to be recorded.
+    """
+    has_marker = await store.check_marker()
+    uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
+    async for upload in store.list():
+        if wanted(upload):
+            uploads[upload.ledger_id].append(upload)
+    if uploads and has_marker:
+        await ObjectStoreRepository(metadata).sync()
+    found = Survey(generations := await Generations.read(metadata))
+    if not uploads:
+        return found
+    markers = uploads.pop(NO_LEDGER_ID, [])
+    for of_ledger in uploads.values():
+        for upload in of_ledger:
+            found.objects[upload.generation] += 1
+            found.size_bytes[upload.generation] += upload.size_bytes
+    claims = await UnclaimedLedgers(metadata).claims()
+    async for topic in all_topics(metadata):
+        for info in () if topic.deleting else topic.ledgers:
+            of_ledger = uploads.pop(info.ledger_id, [])
+            found.unneeded += _superseded(info, of_ledger, generations.own)
+            if info.on_bookies and any(one.generation != generations.own for one in of_ledger):
+                found.maybe_moved.append((topic.name, info))
+    for ledger_id, of_ledger in uploads.items():
+        claim, finished = claims.get(ledger_id), [one for one in of_ledger if one.is_finished]
+        if claim is None and any(map(generations.may_be_unclaimed, finished)):
+            claim = Claim.OPEN
+        if claim is Claim.ADOPTING:
+            found.adopting.append(ledger_id)
+        elif claim is Claim.OPEN and finished:
+            found.unclaimed[ledger_id] = finished
+        else:
+            found.unneeded += of_ledger
+    if not found.unclaimed:  # or a newer backup may name one, as a copy may name an older one
+        found.unneeded += [one for one in markers if one.generation == generations.own]
+    return found
+
+
+def _superseded(info: LedgerInfo, uploads: Sequence[Upload], own: str) -> list[Upload]:
+    """Return the uploads that the ledger's recorded object makes needless.
+
+    Restored metadata may name an object that another has replaced since.
+    """
+    if info.offload is None or all(one.name != info.offload.name for one in uploads):
+        return []
+    others = (one for one in uploads if one.name != info.offload.name)
+    return [one for one in others if one.generation == own or not info.on_bookies]
