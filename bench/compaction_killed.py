@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from pathlib import Path
 from typing import Final
 
 from bench.magnetar_rows import new_topic
 from bench.percentiles import Figures
+from bench.profile import peak_mb
 from demo.cluster import ProcessCluster
 from magnetar import TOMBSTONE, Client
 
@@ -32,8 +32,7 @@ def _value(number: int) -> bytes:
 
 
 def _peak_mb(cluster: ProcessCluster, broker: str) -> float:
-    status = Path(f"/proc/{cluster.children[broker].pid}/status").read_text()
-    return round(int(status.split("VmHWM:")[1].split()[0]) / 1024, 1)
+    return peak_mb(cluster.children[broker].pid)
 
 
 async def _publish(client: Client, topic: str, count: int) -> dict[str, int]:

@@ -150,6 +150,7 @@ async def consume(url: str, topic: str, count: int) -> Figures:
         ) as consumer,
     ):
         print("bench consumer ready", flush=True)
+        began_s = time.monotonic()
         while taken < count:
             messages = await consumer.receive_many(RECEIVED_TOGETHER)
             for message in messages:
@@ -157,7 +158,7 @@ async def consume(url: str, topic: str, count: int) -> Figures:
                 consumer.acknowledge(message)
             taken += len(messages)
         ended_s = time.monotonic()
-    return {"ended_s": ended_s, "consumed_mb": round(taken_bytes / 1e6, 1)}
+    return {"began_s": began_s, "ended_s": ended_s, "consumed_mb": round(taken_bytes / 1e6, 1)}
 
 
 async def _run(arguments: argparse.Namespace) -> Figures:

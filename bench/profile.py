@@ -27,6 +27,12 @@ def processor_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
 
 
+def peak_mb(pid: int) -> float:
+    """Return the highest resident memory that a process has had."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return round(int(status.split("VmHWM:")[1].split()[0]) / 1024, 1)
+
+
 def processor_times(pids: Mapping[str, int]) -> dict[str, float]:
     return {name: processor_s(pid) for name, pid in pids.items()}
 
