@@ -40,7 +40,7 @@ class _Load:
 
 
 class ReadCache:
-    """Holds values that are loaded or being loaded. The least recently used one is evicted first.
+    """Holds values that are loaded or being loaded. Finished ones are evicted first, then by age.
 
     Half of the budget at most is for reading ahead, and half for the loads of one tenant. Tenants
     that wait for room take turns. A value that exceeds the whole budget is loaded alone.
@@ -51,11 +51,13 @@ class ReadCache:
         self._values: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
         self._unread: OrderedDict[Hashable, tuple[Any, int, float]] = OrderedDict()
         """The values that were read ahead, with their sizes and the ends of their `UNREAD_S`."""
+        self._finished: dict[Hashable, int] = {}
+        """The sizes of those `_values` that their last reader has finished."""
         self._loads: dict[Hashable, _Load] = {}
         self._waiting: dict[str, dict[_Load, None]] = {}
         """The loads that wait for room, by tenant. Each has a caller, which bounds them."""
         self._loading_bytes = Counter[str]()
-        self._unread_bytes = self._loading_ahead_bytes = 0
+        self._unread_bytes = self._loading_ahead_bytes = self._finished_bytes = 0
         self._progress_s = 0.0
         """When a load last succeeded, or started while no other was running."""
         self.size_bytes = 0
@@ -72,6 +74,7 @@ class ReadCache:
         if wanted.key not in self._values:
             return None
         self._values.move_to_end(wanted.key)
+        self._forget_finished(wanted.key)
         value: _Value = self._values[wanted.key][0]
         return value
 
@@ -103,6 +106,7 @@ class ReadCache:
         key, size_bytes = wanted.key, wanted.size_bytes
         if key in self._values:
             self._values.move_to_end(key)
+            self._forget_finished(key)
         elif not (key in self._unread or key in self._loads):
             self._release_expired()
             if (
@@ -114,6 +118,14 @@ class ReadCache:
             ):
                 self._loads[key] = _Load(wanted, _now_s(), is_ahead=True)
                 self._start(self._loads[key])
+
+    def finished(self, key: Hashable) -> None:
+        """Note that a reader is done with a value. Such values keep a quarter of the budget."""
+        if key in self._values and key not in self._finished:
+            self._finished[key] = size_bytes = self._values[key][1]
+            self._finished_bytes += size_bytes
+            while self._finished_bytes > self._max_bytes // 4 and len(self._finished) > 1:
+                self._drop(next(iter(self._finished)))
 
     def waited_s(self, key: Hashable) -> float:
         """Return for how long this value has been loading, or all loads have made no progress."""
@@ -170,7 +182,14 @@ class ReadCache:
     def _evict(self) -> None:
         if not self._values:
             self._release(next(iter(self._unread)))
-        self.size_bytes -= self._values.popitem(last=False)[1][1]
+        self._drop(next(iter(self._finished or self._values)))
+
+    def _drop(self, key: Hashable) -> None:
+        self._forget_finished(key)
+        self.size_bytes -= self._values.pop(key)[1]
+
+    def _forget_finished(self, key: Hashable) -> None:
+        self._finished_bytes -= self._finished.pop(key, 0)
 
     def _start(self, load: _Load) -> None:
         wanted = load.wanted

@@ -59,11 +59,13 @@ class OffloadedReader:
             )
         index = await self._get(self._index())
         info = index.blocks[number := index.block_of(first)]
-        bodies = (await self._get(self._block(info))).read(first, max_entries, max_bytes)
+        bodies = (await self._get(block := self._block(info))).read(first, max_entries, max_bytes)
         # A probe of a search, or a look at the oldest messages, needs no later block.
-        if (max_entries > 1 and first + len(bodies) == info.first_entry + info.entries) or (
-            number and self._block(index.blocks[number - 1]).key in self._store.cache
-        ):
+        is_finished = max_entries > 1 and first + len(bodies) == info.first_entry + info.entries
+        cache = self._store.cache
+        if is_finished:
+            cache.finished(block.key)
+        if is_finished or (number and self._block(index.blocks[number - 1]).key in cache):
             left = self._read_ahead(number + 1, self._store.limits.read_ahead_blocks)
             if left and (reader := following()) is not None:
                 reader._read_ahead(0, left)

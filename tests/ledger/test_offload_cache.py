@@ -88,6 +88,13 @@ async def test_what_was_read_ahead_is_kept_for_a_limited_time(store, monkeypatch
     assert not await is_kept("abandoned")
 
 
+async def test_a_single_reader_does_not_fill_the_budget(store):
+    for number in range(2 * BUDGET):
+        await store.cache.get(store.wanted(number))
+        store.cache.finished(number)
+    assert [one for one in range(2 * BUDGET) if one in store.cache] == [14, 15]
+
+
 async def test_a_value_above_the_budget_is_loaded_alone_and_in_its_turn(store):
     first = store.hung("first", tenant="a")
     large = asyncio.create_task(store.cache.get(store.wanted("large", 3 * BUDGET, "b")))
