@@ -27,6 +27,7 @@ from ledger.invariant import invariant
 from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.moved_ledgers import MovedLedgers, longer_object, with_moved
+from ledger.offload.failures import OFFLOADED_LEDGER
 from ledger.offload.reader import OffloadedReader
 from ledger.offload.waiting import StoreUnavailable
 from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
@@ -253,7 +254,7 @@ class ManagedLog(LogPositions):
         assert info.offload is not None
         if self._offloading is None:
             raise StoreUnavailable(
-                f"ledger {info.ledger_id} of {self.record.name} was offloaded, but this broker has"
+                f"cannot read the {OFFLOADED_LEDGER} {info.ledger_id}: this broker has"
                 " no object store; start all brokers with --object-store"
             )
         tenant = TopicName.parse(self.record.name).tenant

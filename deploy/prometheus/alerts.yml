@@ -143,6 +143,22 @@ groups:
           summary: "Failed messages on {{ $labels.instance }} cannot reach their dead-letter topic"
           page: docs/operating/troubleshooting.md#dead-letters-do-not-arrive
 
+      - alert: MagnetarOffloadingFails
+        expr: magnetar_broker_offload_failing_topics > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot offload, so the bookies keep the messages (topics: {{ $value }})"
+          page: docs/operating/troubleshooting.md#the-object-store-fails
+
+      - alert: MagnetarOffloadedUnreadable
+        expr: magnetar_broker_offload_unreadable_topics > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot read offloaded messages (topics: {{ $value }})"
+          page: docs/operating/troubleshooting.md#the-object-store-fails
+
       - alert: MagnetarPublishingSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(magnetar_topic_publish_seconds_bucket[5m]))) > 1
         for: 10m

@@ -17,6 +17,7 @@ UNATTENDED = 'magnetar_topic_backlog_without_consumers_messages{namespace="a/b"}
 IDLE = 'magnetar_backlog_without_consumers_messages{namespace="a/b",kind="%s"}'
 DEVICES = 'magnetar_backlog_messages{namespace="a/b",kind="mqtt_session"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
+OFFLOAD = "magnetar_broker_offload_%s_topics"
 DROPS = {"ReplicationDropsMessages"}
 
 
@@ -53,6 +54,14 @@ SITUATIONS = {
     "a dead group": (cluster() | {IDLE % "group": "5x61"}, {"GroupStopped"}),
     "an offline device": (cluster() | {IDLE % "mqtt_session": "5x61", DEVICES: "5x61"}, set()),
     "devices far behind": (cluster() | {DEVICES: "2000000x61"}, {"MqttBacklog"}),
+    "the store is down": (
+        cluster() | {OFFLOAD % "failing": "1x61", OFFLOAD % "unreadable": "1x61"},
+        {"OffloadingFails", "OffloadedUnreadable"},
+    ),
+    "the store restarts": (
+        cluster() | {OFFLOAD % "failing": "0x50 1x10", OFFLOAD % "unreadable": "0x57 1x3"},
+        set(),
+    ),
     "more drops": (cluster() | {DISCARDED: "2x55 7x4"}, DROPS),
     "drops before the first scrape": (cluster() | {DISCARDED: "_x55 7x5"}, DROPS),
     "old drops after a gap in scrapes": (cluster() | {DISCARDED: "7x20 _x35 7x4"}, set()),

@@ -12,5 +12,6 @@ Modules, in reading order:
 - `metrics`: the broker-wide metrics
 - `topic_metrics`: metrics by namespace, topic, subscription and peer cluster
 - `dispatch_metrics`: metrics about in-flight and waiting messages
+- `offload_metrics`: metrics about offloading
 - `pulsar_metrics`: the metrics under Pulsar's names
 """

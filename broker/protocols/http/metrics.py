@@ -14,6 +14,7 @@ from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.transactions.feature import count_unfinished
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.dispatch_metrics import dispatch_metrics
+from broker.protocols.http.offload_metrics import OFFLOAD_METRICS, offload_values
 from broker.protocols.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
 from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
 from broker.service.broker import Broker
@@ -134,6 +135,7 @@ BROKER_METRICS: Final = MetricTable(
             "compacted_bytes": "Bytes of the loaded topics' compacted messages, counting one copy.",
             "uncompacted_bytes": "Bytes that compacted topics have stored since their compaction.",
         },
+        "Offloading": OFFLOAD_METRICS,
         "Transactions": {
             "transactions_committed_total": "Transactions that this broker has committed.",
             "transactions_aborted_total": "Transactions aborted, for any reason.",
@@ -183,6 +185,7 @@ class BrokerMetrics(Collector):
             **_totals(broker),
             **_of_topics(topics),
             **_of_compactions(topics),
+            **offload_values(broker.parts.offloading, topics, [one for _, one in unloaded]),
             **_of_mqtt(broker, topics),
             **_of_queues(broker, subscriptions),
             **_of_subscriptions(subscriptions),

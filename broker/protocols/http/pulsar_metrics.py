@@ -28,6 +28,7 @@ _ALIASES: Final = {
     "storage_backlog_size": "topic_backlog_bytes",
     "storage_size": "topic_stored_bytes",
     "storage_logical_size": "topic_stored_bytes",
+    "storage_offloaded_size": "topic_offloaded_bytes",
     "subscription_back_log": "subscription_backlog_messages",
     "subscription_back_log_no_delayed": "subscription_backlog_messages",
     "subscription_unacked_messages": "subscription_unacknowledged_messages",

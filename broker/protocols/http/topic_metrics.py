@@ -108,6 +108,10 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
     "topic_stored_bytes": _of_topics(
         "Bytes stored, counting one copy.", lambda one: one.log.managed.size_bytes
     ),
+    "topic_offloaded_bytes": _of_topics(
+        "The part of the stored bytes that the object store has.",
+        lambda one: one.log.managed.record.offloaded_bytes,
+    ),
     "topic_scheduled_messages": _of_topics(
         "Delayed messages that are not due yet.", lambda one: one.schedule.count
     ),
@@ -315,6 +319,7 @@ class TopicSnapshot:
             self._add("topic_group_backlog_messages", labels, of_features.get(GROUP.code, 0))
             self._add("topic_backlog_bytes", labels, state.backlog_bytes)
             self._add("topic_stored_bytes", labels, state.size_bytes)
+            self._add("topic_offloaded_bytes", labels, state.offloaded_bytes)
 
     def _add_kinds(self, labels: Labels, backlogs: Iterable[KindBacklog]) -> None:
         for one in backlogs:

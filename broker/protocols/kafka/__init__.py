@@ -12,6 +12,7 @@ The codec, without I/O:
 - `delays`: separates the records that have a delay header from the others.
 - `outbound`: turns a fetched entry into a batch for a consumer.
 - `configs`: converts between topic configs and policies.
+- `tiering`: does so for the configs of tiered storage, and validates them.
 - `scram`: the server's side of a SCRAM login.
 - `errors`: chooses Kafka's code for an error.
 

@@ -63,11 +63,11 @@ def _one_of(choices: str, default: str, synonym: str = "") -> Definition:
     return Definition(Type.STRING, parse, f"one of: {choices}", default, synonym)
 
 
-def _boolean(synonym: str = "", choices: tuple[str, ...] = ("true", "false")) -> Definition:
+def _boolean(synonym: str = "") -> Definition:
     def parse(text: str) -> str | None:
-        return text.lower() if text.lower() in choices else None
+        return text.lower() if text.lower() in ("true", "false") else None
 
-    return Definition(Type.BOOLEAN, parse, " or ".join(choices), "false", synonym)
+    return Definition(Type.BOOLEAN, parse, "true or false", "false", synonym)
 
 
 def items_of(text: str) -> list[str]:
@@ -143,7 +143,7 @@ DEFINITIONS: Final = {
     "remote.copy.lag.ms": _integer(_LONG, 0, "log.remote.copy.lag.ms", -1),
     "remote.log.copy.disable": _boolean(),
     "remote.log.delete.on.disable": _boolean(),
-    "remote.storage.enable": _boolean(choices=("false",)),
+    "remote.storage.enable": _boolean(),
     "retention.bytes": _integer(_LONG, "", "log.retention.bytes", -INT64_MAX - 1),
     "retention.ms": _integer(_LONG, "", "", -1),
     "segment.bytes": _integer(_INT, "", "log.segment.bytes"),

@@ -14,6 +14,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from broker.api.refusal import Refusal
+from broker.protocols.kafka import tiering
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, parsed
 from broker.protocols.kafka.errors import Code
 from tenants.kafka_cleanup import CLEANUP_POLICY as CLEANUP_POLICY
@@ -170,7 +171,12 @@ def _mapped_policies(configs: Configs) -> dict[str, int]:
 
 
 def changes_for(
-    before: Configs, after: Configs, *, inherits_retention: bool, own: Container[str] = ()
+    before: Configs,
+    after: Configs,
+    *,
+    inherits_retention: bool,
+    own: Container[str] = (),
+    has_store: bool = False,
 ) -> dict[str, PolicyValue | None]:
     """Return the changes of policies that replace a topic's configs. Raises Refusal.
 
@@ -184,6 +190,7 @@ def changes_for(
     changes |= {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
     if changes.get("retention_minutes", 0) is None and not inherits_retention:
         changes["retention_minutes"] = DEFAULT_RETENTION_MINUTES
+    changes.update(tiering.changes_for(before, after, has_store))
     return changes | _cleanup_changes(before, after, own)
 
 
@@ -209,6 +216,7 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
     """Return the configs that a client has set, without those that a policy has overridden."""
     stored = parse(policies.kafka_configs)
     wanted = cleanup_policies(stored) | _mapped_policies(stored)
+    overridden = tiering.overridden(stored, policies)
 
     def is_in_effect(name: str, text: str) -> bool:
         if (policy := LAG_POLICIES.get(name, "")) in policies.set_for_topic:
@@ -216,7 +224,7 @@ def in_effect(policies: TopicPolicies) -> dict[str, str]:
         if name == MAX_MESSAGE_BYTES:
             return _is_size_in_effect(text, policies.max_message_size_bytes)
         if name not in _MAPPED:
-            return True
+            return name not in overridden
         policy = _MAPPED[name].policy
         return getattr(policies, policy) in (wanted[policy], _policy_value(name, text))
 
@@ -236,7 +244,20 @@ def all_configs(policies: TopicPolicies) -> dict[str, str]:
     if "delete" not in (own := in_effect(policies)).get(CLEANUP_POLICY, "delete"):
         derived["retention.ms"] = str(DEFAULT_RETENTION_MINUTES * MINUTE_MS)  # it has no effect
     limit = {MAX_MESSAGE_BYTES: derived[MAX_MESSAGE_BYTES]}
-    return _DEFAULTS | derived | own | limit
+    return _DEFAULTS | derived | tiering.derived(policies) | own | limit
+
+
+def without_own(policies: TopicPolicies, own: Container[str]) -> dict[str, str]:
+    """Return the retention and cleanup policy that a topic has without the configs in `own`."""
+    now, defaults = (
+        all_configs(policies),
+        {
+            "retention.ms": str(DEFAULT_RETENTION_MINUTES * MINUTE_MS),
+            "retention.bytes": str(UNLIMITED),
+            CLEANUP_POLICY: "delete",
+        },
+    )
+    return {name: default if name in own else now[name] for name, default in defaults.items()}
 
 
 def produce_rules(policies: TopicPolicies) -> ProduceRules:

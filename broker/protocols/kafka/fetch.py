@@ -374,6 +374,16 @@ def _throttle_ms(reads: Iterable[Read]) -> int:
     return int(min(waits_s, default=0) * 1000)
 
 
+async def _tier_offset(fetcher: Fetcher, kind: int) -> int:
+    """Return an offset at the border between the bookies and the object store, or -1."""
+    end = fetcher.offloaded_end(store_only=kind == EARLIEST_LOCAL)
+    if kind == LAST_TIERED:
+        return end - 1
+    if kind == FIRST_PENDING_UPLOAD and not (end or fetcher.policies.offloads):
+        return -1
+    return max(end, await fetcher.start_offset())
+
+
 async def _listed(
     index: int, fetcher: Fetcher | Exception, time_ms: int, committed: bool, version: int
 ) -> ListedPartition:
@@ -384,13 +394,15 @@ async def _listed(
         raise fetcher
     if time_ms == LATEST:
         return ListedPartition(index, offset=fetcher.readable_end(committed))
-    if time_ms in (EARLIEST, EARLIEST_LOCAL):
+    if time_ms == EARLIEST:
         return ListedPartition(index, offset=await fetcher.start_offset())
+    if time_ms in (EARLIEST_LOCAL, LAST_TIERED, FIRST_PENDING_UPLOAD):
+        return ListedPartition(index, offset=await _tier_offset(fetcher, time_ms))
     with limited_wait():  # the connection's later requests wait for this one
         if time_ms == MAX_TIMESTAMP:
             found = await fetcher.find_max_time()
         else:
-            found = await fetcher.find_time(time_ms) if time_ms >= 0 else None
+            found = await fetcher.find_time(time_ms)
     if found is None or found[0] >= fetcher.readable_end(committed):
         return ListedPartition(index)
     return ListedPartition(index, offset=found[0], timestamp_ms=found[1])

@@ -12,7 +12,7 @@ from broker.access.rules import LOOKUP, Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM
-from broker.protocols.kafka import configs, replicas
+from broker.protocols.kafka import configs, replicas, tiering
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.config_values import DEFINITIONS, Type, items_of
 from broker.protocols.kafka.configs import Configs
@@ -69,14 +69,20 @@ async def _create(
     only_check: bool = False,
 ) -> None:
     """Create a partitioned topic, because a plain one could not grow."""
-    inherits = await _inherits_retention(client, name)
-    quorums = await replicas.changes_for_factor(api, factor, await _policies(api, name))
+    inherits, policies = await _inherits_retention(client, name), await _policies(api, name)
+    quorums = await replicas.changes_for_factor(api, factor, policies)
+    given = tiering.completed({}, given, policies)
+    inherited = configs.without_own(policies, () if inherits else ("retention.ms",))
+    has_store = client.broker.parts.offloading is not None
+    tiering.check({}, given, inherited, has_store=has_store)
 
     def changes_for(stored: Mapping[str, object]) -> dict[str, PolicyValue | None]:
         unfinished = configs.parse(str(stored.get(configs.STORED, "")))
-        replaced = configs.changes_for({}, unfinished, inherits_retention=True).keys()
+        replaced = configs.changes_for(
+            {}, unfinished, inherits_retention=True, has_store=has_store
+        ).keys()
         changes: dict[str, PolicyValue | None] = dict.fromkeys(replaced)
-        changes |= configs.changes_for({}, given, inherits_retention=True)
+        changes |= configs.changes_for({}, given, inherits_retention=True, has_store=has_store)
         has_retention = inherits or bool(configs.RETENTION_POLICIES & (stored.keys() - replaced))
         if not has_retention and changes.get("retention_minutes") is None:
             changes["retention_minutes"] = configs.DEFAULT_RETENTION_MINUTES
@@ -279,11 +285,19 @@ class Topics:
                     await _inherits_retention(client, name),
                 )
                 before = configs.in_effect(policies)
+                after = tiering.completed(before, configs.checked(change(policies)), policies)
+                has_store = client.broker.parts.offloading is not None
+                tiering.check(
+                    before, after, configs.without_own(policies, before), has_store=has_store
+                )
+                if tiering.is_turned_off(before, after):
+                    await _refuse_if_offloaded(api, name)
                 changes = configs.changes_for(
                     before,
-                    change(policies),
+                    after,
                     inherits_retention=inherits,
                     own=policies.set_for_topic,
+                    has_store=has_store,
                 )
                 await api.tenants.check_topic_policies(changes)
                 if not only_check:
@@ -317,6 +331,16 @@ async def _policies(api: AdministrationApi, name: TopicName) -> TopicPolicies:
     effective = await api.policies.effective(topic=name)
     own = frozenset(one.name for one in effective if one.source == "topic")
     return TopicPolicies().overlay({one.name: one.value for one in effective}, own)
+
+
+async def _refuse_if_offloaded(api: AdministrationApi, name: TopicName) -> None:
+    state = (await api.topics.topics.stats(name.full)).offload
+    if state is not None and state.offloaded_bytes:
+        raise Refusal(
+            Code.INVALID_CONFIG,
+            f"cannot turn {tiering.ENABLE} off: the topic has offloaded records, which no config"
+            f" deletes; set {tiering.COPY_DISABLE}=true, and delete them or let them expire first",
+        )
 
 
 def _check_partitions(partitions: int, current: int) -> None:

@@ -21,6 +21,7 @@ from broker.service.broker import Broker
 from broker.service.doctor import (
     device_rules,
     group_rules,
+    offload_rules,
     queue_rules,
     refusal_rules,
     server_rules,
@@ -214,7 +215,7 @@ def gaps_in(usage: ClusterUsage) -> list[Finding]:
 def _only_causes(found: list[Finding], of_features: list[Finding]) -> list[Finding]:
     """Leave out the findings that another one explains."""
     found = transaction_rules.without_effects(found, of_features)
-    found = device_rules.without_effects(found, of_features)
+    found = device_rules.without_effects(offload_rules.without_effects(found), of_features)
     return tenant_rules.without_throttled(group_rules.without_effects(found))
 
 

@@ -30,6 +30,7 @@ from broker.service.administration.search.values import (
     SearchQuery,
 )
 from broker.service.administration.stats import topic_stats, unloaded_stats
+from broker.service.administration.store_check import store_findings
 from broker.service.administration.tenant_limits import connection_limits_reached
 from broker.service.administration.trace.local import LocalTrace
 from broker.service.administration.transactions import local as local_transactions
@@ -42,6 +43,7 @@ from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
+from broker.topic.retention.offload_report import read_error
 from broker.topic.topic import Topic
 from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding
@@ -72,6 +74,7 @@ class LocalInspection:
     def __init__(self, broker: Broker, store: MetadataStore, clock: Clock) -> None:
         self._broker = broker
         self._clock = clock
+        self._store = store
         self._pace = SearchPace(clock, broker.settings.limits.administration.search_share)
         self._trace = LocalTrace(broker, store)
         self.groups = LocalGroups(broker)
@@ -166,6 +169,8 @@ class LocalInspection:
             loaded, topic, self._clock.wall_ms(), MAX_SUSPECTS
         )
         found += await connection_limits_reached(self._broker, topic)
+        if not topic:
+            found += await store_findings(self._broker, self._store)
         return found
 
     async def _of_queues(self, topic: str) -> list[Finding]:
@@ -226,6 +231,7 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         or topic.schedule.blocked_reason
         or (has_quota and topic.quota.status().problem)
         or topic.quota.evicted
+        or read_error(topic)
         or topic.forward_queues.problems
         or ((exchange := topic.features.get(MqttExchange)) and exchange.problem)
         or (topic.publishing.throttle.on and topic.publishing.throttle.throttled)
@@ -246,9 +252,14 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
             for one in topic.backlogs.stats()
             if one.kind not in OTHER_KINDS
         )
-    if _may_lose_messages(topic, now_ms):
+    if _may_lose_messages(topic, now_ms) or _cannot_offload(topic):
         lags_s.append(LAGGING_S)
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)
+
+
+def _cannot_offload(topic: Topic) -> bool:
+    lacks_store = topic.policies.offloads and not topic.memory and topic.offloader.unavailable
+    return bool(topic.offloader.failure or lacks_store)
 
 
 def _may_lose_messages(topic: Topic, now_ms: int) -> bool:

@@ -8,6 +8,7 @@ statistics.
 - `refusal_rules`: clients that keep being refused
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed
+- `offload_rules`: uploads, reads and deletions that fail at the object store
 - `subscription_rules`: why consumers get no messages
 - `loss_rules`: messages that deduplication drops, or that a filter skips by mistake
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages

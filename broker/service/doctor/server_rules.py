@@ -27,6 +27,7 @@ from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
 from metadata.replication_lag import PeerLag
 
 _FEWER_COPIES: Final = "its messages have one copy fewer"
+_OFFLOADING: Final = "; if its disk is full, offloading old messages to an object store frees it"
 _LIST_BOOKIES: Final = magnetar("admin bookies list")
 
 
@@ -210,7 +211,8 @@ def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
             Code.BOOKIE_READ_ONLY,
             f"bookie {bookie} is read-only: {running.read_only_because or 'it is full'}",
             "producers wait if too few bookies are writable",
-            "remove the cause, or add a bookie",
+            "remove the cause, or add a bookie"
+            + ("" if "operator" in running.read_only_because else _OFFLOADING),
             _to_make_writable(running),
         )
     if running is not None and running.limbo:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from broker.service.doctor import hold_rules, loss_rules, subscription_rules
+from broker.service.doctor import hold_rules, loss_rules, offload_rules, subscription_rules
 from broker.service.doctor.findings import (
     CRITICAL,
     NOTE,
@@ -41,6 +41,7 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     found += _of_mqtt(stats)
+    found += offload_rules.of_topic(stats)
     found += loss_rules.of_duplicates(stats, now_ms)
     found += loss_rules.of_skipped_tags(stats, now_ms)
     transactions = OpenTransactions(stats, now_ms)
@@ -48,7 +49,8 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found += hold_rules.of_holds(transactions.unexplained(), now_ms)
     for subscription in stats.subscriptions:
         found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
-    return (replace(one, topic=stats.topic) for one in found if not transactions.explains(one))
+    found = [replace(one, topic=stats.topic) for one in found if not transactions.explains(one)]
+    return iter(offload_rules.without_effects(found))
 
 
 def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Finding:
@@ -253,7 +255,7 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
             f"the space of {name} is not freed: {first.text}",
             f"{size_bytes:,} bytes stay on the bookies",
             ("shorten the retention" if is_retained else "subscribe, or set a retention time")
-            + ", which deletes the older messages",
+            + ", which deletes the older messages; or offload them to an object store",
             magnetar("admin policies set", "retention_minutes=60", topic=name)
             if first.reason != "retention_time"
             else magnetar("admin topics why-space", name),

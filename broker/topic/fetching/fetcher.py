@@ -140,6 +140,16 @@ class Fetcher:
         # A consumer in a gap has missed no record, so its offset stays in range.
         return max(self._offsets.start, self._log.gaps.end_before(first))
 
+    def offloaded_end(self, *, store_only: bool) -> int:
+        """Return the offset after the last offloaded message, or 0 if there is none.
+
+        With `store_only`, the ledgers that the bookies still have do not count.
+        """
+        for info in reversed(self._log.managed.record.ledgers):
+            if info.offload is not None and not (store_only and info.on_bookies):
+                return info.offload.last.first_ordinal + info.offload.last.messages
+        return 0
+
     def throttle_s(self) -> float:
         """Return how long the dispatch rates of the topic and its tenant allow no fetch."""
         wait_s = 0.0

@@ -43,15 +43,17 @@ def offload_stats(topic: Topic, *, shows_store: bool = False) -> OffloadStats | 
         store_only_bytes,
         sum(log.bytes_of(info) for info in due if info.offload is None),
         requested=bool(record.offload_below),
-        read_error=_read_error(topic, shows_store) if store_only_bytes else "",
+        read_error=read_error(topic, shows_store),
     )
 
 
-def _read_error(topic: Topic, shows_store: bool) -> str:
+def read_error(topic: Topic, shows_store: bool = False) -> str:
+    """Return why a ledger that only the store has could not be read recently, or ""."""
+    record = topic.log.managed.record
     if (offloading := topic.offloader.offloading) is None:
-        return NO_STORE
+        return NO_STORE if record.store_only_bytes else ""
     for ledger_id, failure in offloading.store.failed_reads.recent().items():
-        if topic.log.has_ledger(ledger_id):
+        if (info := record.ledger(ledger_id)) is not None and not info.on_bookies:
             return f"{OFFLOADED_LEDGER} {ledger_id}: {failure.text(shows_store)}"
     return ""
 

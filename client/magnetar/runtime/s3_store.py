@@ -75,6 +75,10 @@ class S3Store:
         self._client = _client(bucket, self._keys)
 
     @property
+    def bucket(self) -> Bucket:
+        return self._bucket
+
+    @property
     def location(self) -> str:
         return f"s3://{self._bucket.name}/{self._bucket.prefix}".rstrip("/")
 

@@ -15,6 +15,7 @@ Modules, in reading order:
   `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
+- `offloading`: the routes that offload a topic, and the check of a store that a policy names
 - `groups`: the routes of Kafka's groups
 - `open_transactions`: the routes that list and abort the transactions of all protocols
 - `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 
 from aiohttp import web
 
-from broker.protocols.http.rest.models import Count, Int64
+from broker.protocols.http.rest.models import Count
 from broker.protocols.http.rest.route import Call, Route
 
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
@@ -23,17 +23,13 @@ async def _check_namespace(call: Call) -> None:
 
 
 def _routes(
-    name: str, method: Literal["POST", "PUT"], body: Any, default: object, *, is_set: bool = True
+    name: str, method: Literal["POST", "PUT"], body: Any, default: object
 ) -> Iterator[Route]:
     """Yield the routes of a Pulsar policy that Magnetar fixes at its default value.
 
-    If `is_set` is false, the policy appears unset: GET returns no content, and DELETE is accepted.
+    The policy appears unset: GET returns no content, and DELETE is accepted.
     """
     path, shown = f"{NAMESPACE}/{name}", json.dumps(default)
-
-    async def get(call: Call) -> object:
-        await _check_namespace(call)
-        return default if is_set else None
 
     async def confirm(call: Call) -> None:
         await _check_namespace(call)
@@ -46,18 +42,12 @@ def _routes(
         "GET",
         path,
         "policies.get",
-        f"Get {name}: always {shown if is_set else 'not set'}",
-        get,
-        response=body if is_set else body | None,
+        f"Get {name}: always not set",
+        _check_namespace,
+        response=body | None,
     )
     yield Route(method, path, "policies.set", f"Confirm that {name} is {shown}", confirm, body=body)
-    if not is_set:
-        yield Route(
-            "DELETE", path, "policies.set", f"Confirm that {name} is not set", _check_namespace
-        )
+    yield Route("DELETE", path, "policies.set", f"Confirm that {name} is not set", _check_namespace)
 
 
-ROUTES: Final = (
-    *_routes("offloadThreshold", "PUT", Int64, -1),
-    *_routes("subscriptionExpirationTime", "POST", Count, 0, is_set=False),
-)
+ROUTES: Final = tuple(_routes("subscriptionExpirationTime", "POST", Count, 0))

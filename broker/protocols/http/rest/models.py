@@ -9,6 +9,7 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
+    SecretStr,
     ValidationInfo,
     ValidatorFunctionWrapHandler,
     WrapValidator,
@@ -199,6 +200,56 @@ class Grants(Checked):
     destination_auth: MapOf[str, MapOf[str, Actions]] | None = None
 
 
+class OffloadPolicies(Model):
+    """When ledgers are offloaded. A negative value turns its rule off.
+
+    A driver, bucket, region or endpoint must be that of the brokers' store, and is not shown.
+    Credentials are refused.
+    """
+
+    pulsar_defaults = {
+        **dict.fromkeys(("s3Driver", "gcsDriver", "fileSystemDriver"), ANY_VALUE),
+        **dict.fromkeys(
+            (
+                "fileSystemProfilePath",
+                "gcsManagedLedgerOffloadBucket",
+                "gcsManagedLedgerOffloadRegion",
+                "gcsManagedLedgerOffloadServiceAccountKeyFile",
+                "managedLedgerExtraConfigurations",
+                "managedLedgerOffloadDriverMetadata",
+                "s3ManagedLedgerOffloadRole",
+            ),
+            (),
+        ),
+        **{
+            f"{start}LedgerOffload{size}SizeInBytes": defaults
+            for start in ("managed", "s3Managed", "gcsManaged")
+            for size, defaults in (("MaxBlock", (64 << 20, 128 << 20)), ("ReadBuffer", (1 << 20,)))
+        },
+        "managedLedgerOffloadAutoTriggerSizeThresholdBytes": (-1,),
+        "managedLedgerOffloadMaxThreads": (2,),
+        "managedLedgerOffloadPrefetchRounds": (1,),
+        "managedLedgerOffloadReadThreads": (2,),
+        "managedLedgerOffloadedReadPriority": ANY_VALUE,
+        "offloadersDirectory": ("./offloaders",),
+        "s3ManagedLedgerOffloadRoleSessionName": ("pulsar-s3-offload",),
+    }
+
+    managed_ledger_offload_threshold_in_bytes: Int64 | None = None
+    managed_ledger_offload_threshold_in_seconds: Int64 | None = None
+    managed_ledger_offload_deletion_lag_in_millis: Int64 | None = None
+    managed_ledger_offload_driver: str | None = None
+    managed_ledger_offload_bucket: str | None = None
+    managed_ledger_offload_region: str | None = None
+    managed_ledger_offload_service_endpoint: str | None = None
+    s3_managed_ledger_offload_bucket: str | None = None
+    s3_managed_ledger_offload_region: str | None = None
+    s3_managed_ledger_offload_service_endpoint: str | None = None
+    s3_managed_ledger_offload_credential_id: SecretStr | None = None
+    s3_managed_ledger_offload_credential_secret: SecretStr | None = None
+    file_system_uri: str | None = Field(default=None, alias="fileSystemURI")
+
+
 class NamespacePolicies(Checked):
     """The policies of a namespace, with Pulsar's field names. Unset policies are omitted."""
 
@@ -214,8 +265,6 @@ class NamespacePolicies(Checked):
                 "delayed_delivery_policies",
                 "entryFilters",
                 "inactive_topic_policies",
-                "offload_deletion_lag_ms",
-                "offload_policies",
                 "properties",
                 "replicatorDispatchRate",
                 "resource_group_name",
@@ -240,8 +289,6 @@ class NamespacePolicies(Checked):
             ),
             ANY_VALUE,
         ),
-        "offload_threshold": (-1, 0),
-        "offload_threshold_in_seconds": (-1, 0),
         "subscription_auth_mode": ("None",),
     }
 
@@ -257,6 +304,10 @@ class NamespacePolicies(Checked):
     )
     auth_policies: Grants | None = None
     compaction_threshold: Count | None = None
+    offload_threshold: Int64 | None = None
+    offload_threshold_in_seconds: Int64 | None = None
+    offload_deletion_lag_ms: Int64 | None = None
+    offload_policies: OffloadPolicies | None = None
     max_producers_per_topic: Count | None = None
     max_consumers_per_topic: Count | None = None
     max_consumers_per_subscription: Count | None = None

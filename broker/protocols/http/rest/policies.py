@@ -18,8 +18,10 @@ from broker.protocols.http.rest.models import (
     PolicyChanges,
     QuotaType,
 )
+from broker.protocols.http.rest.offloading import check_store
 from broker.protocols.http.rest.pulsar_policies import (
     COMPACTION_THRESHOLD,
+    OFFLOAD_POLICIES,
     PULSAR_POLICIES,
     RETENTION,
     TTL,
@@ -109,6 +111,8 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         return policy.unset if found is None else found
 
     async def set_policy(call: Call) -> None:
+        if policy is OFFLOAD_POLICIES:
+            check_store(call, call.body)
         await _change(call, policy.write(call.body))
 
     async def remove_policy(call: Call) -> None:
@@ -268,6 +272,8 @@ def _routes() -> Iterator[Route]:
                     route = replace(route, body=None, query=Ttl, handler=_set_ttl_of_topic)
                 if level != "topic" and policy is COMPACTION_THRESHOLD and route.method == "POST":
                     route = replace(route, method="PUT")
+                if level != "topic" and policy is OFFLOAD_POLICIES and route.method == "DELETE":
+                    route = replace(route, path=f"{LEVELS[level]}/removeOffloadPolicies")
                 yield route
         yield from _quota_routes(level)
         yield from _own_routes(f"a {level}", LEVELS[level])

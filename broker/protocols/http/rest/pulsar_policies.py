@@ -15,10 +15,12 @@ from broker.protocols.http.rest.models import (
     AutoTopicCreation,
     Count,
     DispatchRate,
+    Int64,
     Limit,
     ListOf,
     Model,
     NamespacePolicies,
+    OffloadPolicies,
     Persistence,
     PublishRate,
     Retention,
@@ -196,6 +198,49 @@ def _dispatch_rate(path: str, prefix: str) -> PulsarPolicy:
     )
 
 
+def _offload_threshold(path: str, setting: str, unit: int = 1) -> PulsarPolicy:
+    """Define a threshold, which -1 leaves to the cluster, and a lower value turns off."""
+    return replace(
+        _plain(path, "", setting, Int64, unit),
+        topic_path=None,
+        write=lambda value: {setting: None if value == -1 else _scaled(max(value, -1), unit)},
+        unset=-1,
+        method="PUT",
+    )
+
+
+_OFFLOAD_FIELDS: Final = {
+    "managed_ledger_offload_threshold_in_bytes": ("offload_threshold_bytes", 1),
+    "managed_ledger_offload_threshold_in_seconds": ("offload_threshold_ms", 1_000),
+    "managed_ledger_offload_deletion_lag_in_millis": ("offload_deletion_lag_ms", 1),
+}
+
+
+def _offload_policies(found: PolicyValues) -> OffloadPolicies:
+    return OffloadPolicies.model_validate(
+        {
+            x: _units(found[name], unit)
+            for x, (name, unit) in _OFFLOAD_FIELDS.items()
+            if name in found
+        }
+    )
+
+
+def _offload_changes(wanted: OffloadPolicies) -> Changes:
+    return {
+        name: None if (value := getattr(wanted, field)) is None else _scaled(max(value, -1), unit)
+        for field, (name, unit) in _OFFLOAD_FIELDS.items()
+    }
+
+
+OFFLOAD_POLICIES: Final = PulsarPolicy(
+    "offloadPolicies",
+    "offloadPolicies",
+    OffloadPolicies,
+    tuple(name for name, _ in _OFFLOAD_FIELDS.values()),
+    _offload_policies,
+    _offload_changes,
+)
 TTL: Final = _plain("messageTTL", "messageTTL", "message_ttl_ms", Count, 1_000)
 BOUNDS: Final = (
     _bound("maxProducersPerTopic", "maxProducers", "max_producers_per_topic"),
@@ -251,6 +296,17 @@ COMPACTION_THRESHOLD: Final = _bound(
 )
 OF_NAMESPACE: Final = {
     "compaction_threshold": COMPACTION_THRESHOLD,
+    "offload_threshold": _offload_threshold("offloadThreshold", "offload_threshold_bytes"),
+    "offload_threshold_in_seconds": _offload_threshold(
+        "offloadThresholdInSeconds", "offload_threshold_ms", 1_000
+    ),
+    "offload_deletion_lag_ms": replace(
+        _plain("offloadDeletionLagMs", "", "offload_deletion_lag_ms", Int64),
+        topic_path=None,
+        write=lambda lag_ms: {"offload_deletion_lag_ms": max(lag_ms, -1)},
+        method="PUT",
+    ),
+    "offload_policies": OFFLOAD_POLICIES,
     "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
     "persistence": PulsarPolicy(
@@ -334,7 +390,9 @@ def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
     return NamespacePolicies.model_validate({**fields, "backlog_quota_map": quotas_of(found)})
 
 
-def changes_of(wanted: NamespacePolicies, cluster: str, inherited: PolicyValues) -> Changes:
+def changes_of(
+    wanted: NamespacePolicies, cluster: str, inherited: PolicyValues, *, has_store: bool
+) -> Changes:
     """Convert the Pulsar policies of a new namespace to policy changes. Raises InvalidArgument."""
     changes: Changes = {}
     for field, policy in OF_NAMESPACE.items():
@@ -342,8 +400,14 @@ def changes_of(wanted: NamespacePolicies, cluster: str, inherited: PolicyValues)
         if field in RATES:
             value = (value or {}).get(cluster)
         # Pulsar's clients send these defaults even if the user has set nothing.
+        if field.startswith("offload_threshold") and value == 0 and not has_store:
+            continue
         if value is not None and not ("schema" in field and value == policy.unset):
-            changes |= policy.write(value)
+            changes |= {
+                name: new
+                for name, new in policy.write(value).items()
+                if new is not None or not name.startswith("offload_")
+            }
     quotas: dict[str, Any] = {}
     for kind, quota in (wanted.backlog_quota_map or {}).items():
         added = quota_changes(kind, quota, quotas)

@@ -93,6 +93,7 @@ class Topic(Model):
     bytes_out_counter: int
     average_msg_size: float
     storage_size: int
+    offloaded_storage_size: int
     backlog_size: int
     owner_broker: str
     topic_creation_time_stamp: int
@@ -114,6 +115,8 @@ class Ledger(Model):
     ledger_id: int
     entries: int
     size: int
+    offloaded: bool
+    bookkeeper_deleted: bool
 
 
 class Cursor(Model):
@@ -128,6 +131,7 @@ class Internal(Model):
 
     number_of_entries: int
     total_size: int
+    current_ledger_size: int
     last_confirmed_entry: str
     state: str
     ledgers: list[Ledger]
@@ -193,6 +197,7 @@ def topic_statistics(found: TopicStats, details: Details) -> Topic:
         {
             **_rates(found.incoming, found.outgoing),
             "storage_size": found.storage_bytes,
+            "offloaded_storage_size": found.offload.offloaded_bytes if found.offload else 0,
             "backlog_size": sum(max(one.backlog_bytes, 0) for one in quotas),
             "owner_broker": found.owner,
             "topic_creation_time_stamp": found.created_ms,
@@ -240,10 +245,17 @@ def internal_statistics(found: TopicStats, last: Position) -> Internal:
     return Internal(
         number_of_entries=found.entries,
         total_size=found.storage_bytes,
+        current_ledger_size=found.ledgers[-1].size_bytes if found.ledgers else 0,
         last_confirmed_entry=f"{last.ledger_id}:{last.entry_id}",
         state="Terminated" if found.terminated else "LedgerOpened",
         ledgers=[
-            Ledger(ledger_id=one.ledger_id, entries=one.entries, size=one.size_bytes)
+            Ledger(
+                ledger_id=one.ledger_id,
+                entries=one.entries,
+                size=one.size_bytes,
+                offloaded=one.offloaded,
+                bookkeeper_deleted=one.store_only,
+            )
             for one in found.ledgers
         ],
         cursors={

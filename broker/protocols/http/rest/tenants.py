@@ -15,6 +15,7 @@ from broker.protocols.http.rest.models import (
     Page,
     Tenant,
 )
+from broker.protocols.http.rest.offloading import check_store
 from broker.protocols.http.rest.paging import Listed, page_of
 from broker.protocols.http.rest.permissions import grants_of, wanted_grants
 from broker.protocols.http.rest.pulsar_policies import (
@@ -99,8 +100,12 @@ async def _namespace(call: Call) -> NamespacePolicies:
 
 async def _create_namespace(call: Call) -> None:
     wanted: NamespacePolicies = call.body or NamespacePolicies()
+    check_store(call, wanted.offload_policies)
     policies = changes_of(
-        wanted, call.broker.peers.own_name, await call.administration.policies.of_cluster()
+        wanted,
+        call.broker.peers.own_name,
+        await call.administration.policies.of_cluster(),
+        has_store=call.broker.parts.offloading is not None,
     )
     policies |= _replicating_to(call, wanted.replication_clusters)
     grants = wanted_grants(call.namespace, wanted.auth_policies)

@@ -13,7 +13,6 @@ _OWNER: Final = re.compile(
 FEATURES: Final = {
     r"schemaAutoUpdateCompatibilityStrategy": "this deprecated policy",
     r"functions|sources|sinks|packages|worker": "functions and connectors",
-    r"offload|removeOffload": "offloading",
     r"transactions": "statistics of transactions other than transactionMetadata",
     r"brokers/configuration": "changing a broker's settings while it runs",
     r"properties|property/": "properties of namespaces",

@@ -101,6 +101,7 @@ async def _servers(call: Call) -> Values:
             state = "refilling"
         ledgers = -1 if servers.ledgers is None else servers.ledgers.by_bookie[name]
         bookies.append(BookieRow(name, state, running, ledgers))
+    offloading, shows_store = call.broker.parts.offloading, await call.may("cluster.state")
     by_state = {"name": lambda one: one.name, "state": lambda one: one.state}
     return {
         "brokers": Listing("brokers", brokers, call.query, by_state),
@@ -108,6 +109,7 @@ async def _servers(call: Call) -> Values:
             "bookies", bookies, call.query, {**by_state, "ledgers": lambda one: one.ledgers}
         ),
         "ledgers": servers.ledgers,
+        "store": offloading.store.objects.location if offloading and shows_store else "",
     }
 
 

@@ -114,6 +114,8 @@ async def _topic(call: Call) -> Values:
         "stats": stats,
         "backlog": _backlog_of(stats),
         "backlog_of": _backlog_of,
+        "can_offload": call.broker.parts.offloading is not None
+        and TopicName.parse(call.topic).persistent,
         "size": sum(not one.draining for one in stats.partitions),
         "own_subscriptions": {
             one.name
@@ -218,6 +220,11 @@ async def _resize(call: Call) -> Done:
     return Done(url("topic", topic=topic.name), f"{short_name(topic.name)} now has {size}.")
 
 
+async def _offload(call: Call) -> Done:
+    await call.administration.topics.topics.offload(call.topic)
+    return Done(url("topic", topic=call.topic), f"Started to offload {short_name(call.topic)}.")
+
+
 async def _ask_to_delete(call: Call) -> Question:
     stats = await call.administration.topics.topics.stats(call.topic)
     stored = counted(stats.messages, "message") if stats.messages >= 0 else "all its messages"
@@ -244,5 +251,6 @@ PAGES: Final = (
 ACTIONS: Final = (
     Action("create-topic", "topics.create", _create, NAMESPACE),
     Action("resize-topic", "topics.resize", _resize, TOPIC),
+    Action("offload-topic", "topics.offload", _offload, TOPIC),
     Action("delete-topic", "topics.delete", _delete, TOPIC, _ask_to_delete),
 )

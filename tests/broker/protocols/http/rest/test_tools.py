@@ -13,14 +13,11 @@ TOPIC = "persistent/public/default/t"
 
 async def test_defaults_of_missing_policies_are_returned_and_accepted() -> None:
     async with rest() as call:
-        for method, name, answer, default, other in [
-            ("PUT", "offloadThreshold", (200, -1), -1, 100),
-            ("POST", "subscriptionExpirationTime", (204, ""), 0, 5),
-        ]:
-            assert (await call(method, f"{NAMESPACE}/{name}", default))[0] == 204
-            assert (await call(method, f"{NAMESPACE}/{name}", other))[0] == 501
-            assert await call("GET", f"{NAMESPACE}/{name}") == answer
-            assert (await call("GET", f"namespaces/public/missing/{name}"))[0] == 404
+        name = "subscriptionExpirationTime"
+        assert (await call("POST", f"{NAMESPACE}/{name}", 0))[0] == 204
+        assert (await call("POST", f"{NAMESPACE}/{name}", 5))[0] == 501
+        assert await call("GET", f"{NAMESPACE}/{name}") == (204, "")
+        assert (await call("GET", f"namespaces/public/missing/{name}"))[0] == 404
         assert (await call("DELETE", f"{NAMESPACE}/subscriptionExpirationTime"))[0] == 204
 
 

@@ -29,11 +29,8 @@ EXPECTED_FAILURES = {
         "TestPeekMessagesWithProperties",
         "TestTopicStatsTimestamps",
     ],
-    "offloading": [
+    "a bucket per namespace or topic": [
         "TestNamespaceOffloadPoliciesIntegration",
-        "TestNamespaces_GetOffloadThresholdInSeconds",
-        "TestNamespaces_OffloadDeleteLag",
-        "TestNamespaces_SetOffloadThresholdInSeconds",
         "TestOffloadPolicies",
         "TestOffloadPoliciesAppliedIntegration",
     ],
