@@ -799,8 +799,7 @@ class Topic:
         if self.memory is not None:
             self.memory.log_dropped()
         self.state.forget_sources(self._clock.wall_ms())
-        for feature in self.features:
-            feature.maintain()
+        self.maintain_features()
         self.holds.refresh()
         with limited_wait():
             await self._expire_backlogs()
@@ -822,6 +821,11 @@ class Topic:
             await self.backlogs.read_ages()  # for the topic's record, when it is unloaded
         if failures:
             raise failures[0]
+
+    def maintain_features(self) -> None:
+        """Run the features' periodic work, in which they store how far they have read the log."""
+        for feature in self.features:
+            feature.maintain()
 
     async def _expire_backlogs(self) -> None:
         for subscription in list(self.state.subscriptions.values()):

@@ -16,13 +16,13 @@ from broker.api.requests import (
 )
 from broker.cluster.links import link_pb2 as pb
 from broker.cluster.links.session import Later, LinkSession
-from broker.features.queues.context import future_of
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
 from broker.features.queues.routing.deaths import Reason
 from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.values import SUBSCRIPTION
 from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
+from ledger.offload.waiting import RETRY_S, StoreUnavailable, short_wait
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryView, Formats, parse_prefix, select
 from magnetar.errors import (
@@ -75,6 +75,8 @@ class QueueSession:
     def close(self) -> None:
         """Close the link's producer and consumers. Unacknowledged messages return to the queue."""
         self._queue.sessions.pop(self._session, None)
+        for outcome in self._acknowledging:
+            outcome.cancel()
         if self._producer is not None:
             self._producer.session.close(permanently=True)
         for publisher in [*self._publishers]:
@@ -285,7 +287,7 @@ class QueueSession:
                 await self._count_earlier_delivery(position, one.delivery_count)
             consumer = self._consumers.get(one.consumer)
             if one.kind == pb.Outcome.REJECT:
-                await self._reject(consumer, position)
+                await self._reject_soon(consumer, position)
             elif one.kind == pb.Outcome.ACKNOWLEDGE:
                 acknowledged.append(position)
             elif consumer is not None:
@@ -294,9 +296,7 @@ class QueueSession:
                 consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
                 self._queue.wake()
         if acknowledged:
-            result = future_of(partial(self._subscription.acknowledge, acknowledged, None))
-            self._acknowledging.add(result)
-            result.add_done_callback(self._acknowledged)
+            self._acknowledge(acknowledged)
         if self._cancelled:
             self._close_finished()
         self._queue.settled()
@@ -314,17 +314,65 @@ class QueueSession:
             return
         if not mask & ~dispatcher.outcomes.tracked_mask(key):
             return
-        with suppress(MagnetarError):  # the message then gets one more attempt
+        with suppress(MagnetarError), short_wait():  # the message then gets one more attempt
             entry = await subscription.entry_of(position)
             if entry is not None and position.epoch == subscription.epoch:
                 mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
                 if mask := mask & ~dispatcher.outcomes.tracked_mask(key):
                     subscription.counts.raise_to(entry.first_ordinal, mask, count)
 
+    def _acknowledge(self, positions: list[MessagePosition]) -> None:
+        """Acknowledge messages. Wait for the object store, or the link's publishes would fail."""
+        loop = asyncio.get_running_loop()
+        result: asyncio.Future[MagnetarError | None] = loop.create_future()
+
+        def attempt() -> None:
+            if not result.done():
+                self._subscription.acknowledge(positions, None, on_done)
+
+        def on_done(error: MagnetarError | None) -> None:
+            if isinstance(error, StoreUnavailable):
+                loop.call_later(RETRY_S, attempt)
+            elif not result.done():
+                result.set_result(error)
+
+        self._track(result)
+        attempt()
+
+    def _track(self, result: asyncio.Future[MagnetarError | None]) -> None:
+        self._acknowledging.add(result)
+        result.add_done_callback(self._acknowledged)
+
     def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
         self._acknowledging.remove(result)
+        if result.cancelled():
+            return
         if (error := result.result()) is not None and not isinstance(error, InvalidArgument):
             self._session.end(ConnectionFailed(str(error)))  # the outcomes are sent again
+
+    async def _reject_soon(
+        self, consumer: LinkedConsumer | None, position: MessagePosition
+    ) -> None:
+        """Reject a message. If that needs the object store, the link's later requests go first."""
+
+        async def retry() -> MagnetarError | None:
+            while True:
+                await self._queue.clock.sleep(RETRY_S)
+                try:
+                    await self._reject(consumer, position)
+                except StoreUnavailable:
+                    continue
+                except MagnetarError as error:
+                    return error
+                self._close_finished()
+                self._queue.settled()
+                return None
+
+        try:
+            with short_wait():
+                await self._reject(consumer, position)
+        except StoreUnavailable:
+            self._track(asyncio.create_task(retry(), name="rejection"))
 
     async def _reject(self, consumer: LinkedConsumer | None, position: MessagePosition) -> None:
         subscription = self._subscription
@@ -332,6 +380,8 @@ class QueueSession:
             entry = await subscription.entry_of(position)
         except InvalidArgument:
             return
+        except StoreUnavailable:
+            raise
         except MagnetarError as error:
             self._session.end(error)  # the other broker sends the outcomes again
             raise

@@ -88,6 +88,8 @@ class OffloaderHost(Protocol):
 
     def refuse_if_closing(self) -> None: ...
 
+    def maintain_features(self) -> None: ...
+
     async def write_checkpoint(self) -> None:
         """Write a checkpoint, and wait until it is durable."""
 
@@ -273,6 +275,7 @@ class Offloader:
             await steps.verify(info)
         else:
             # Loading a topic replays what follows the checkpoint, and must not need the store.
+            host.maintain_features()
             if Position(ledger_id, EntryId(info.entries - 1)) > host.state.checkpoint_position:
                 await host.write_checkpoint()
             size_bytes = log.bytes_of(info) or host.policies.max_ledger_bytes  # 0 means unknown

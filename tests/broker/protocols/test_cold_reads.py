@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from broker.protocols.amqp.methods import Method
 from broker.protocols.kafka.errors import Code
 from broker.settings import MqttLimits
+from magnetar import Client, ConsumerType, MessageId
 from tests.broker.machine import machine
 from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
 from tests.broker.protocols.amqp import raw as amqp
@@ -14,6 +16,7 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.ledger.cluster import until
 from tests.memory_objects import MemoryObjects
 from tests.sim.kafka import wire
+from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in
 
 BODIES = [b"%d" % number * 200 for number in range(6)]
 
@@ -37,6 +40,7 @@ async def offload(node, name, *, unload=False):
     await moved_to_store(topic)
     if unload:
         await node.broker.unload(topic)
+    return topic
 
 
 async def test_cold_kafka_partitions_delay_no_other_and_all_continue(node, store, monkeypatch):
@@ -89,7 +93,7 @@ async def test_a_cold_mqtt_session_delays_no_other(node, store):
             await cold.subscribe("old")
             await cold.disconnect()
         await sender.publish("old", *BODIES)
-        await offload(node, "mqtt", unload=True)
+        (await offload(node, "mqtt")).abandon()
     store.responding.clear()
     async with connected("cold") as cold, connected("live", receive_maximum=1) as live:
         await live.subscribe("new")
@@ -122,3 +126,78 @@ async def test_a_cold_queue_takes_messages_and_is_not_empty(node, store, monkeyp
         await raw.consume("q")
         store.responding.set()
         assert await raw.bodies(len(BODIES)) == [*BODIES[1:], b"new"]
+
+
+@pytest.mark.parametrize("moves", [False, True])
+@pytest.mark.extended
+async def test_outcomes_that_need_the_store_hold_up_no_publish(node, store, monkeypatch, moves):
+    monkeypatch.setattr("broker.features.queues.queue_session.RETRY_S", 0.002)
+    async with amqp.connected(node.amqp_address) as raw:
+        await raw.declare("q")
+        await raw.publish("q", *BODIES[:2])
+        await raw.consume("q", prefetch=2)
+        rejected, acknowledged = await raw.receive(2)
+        topic = await offload(node, "q")
+        store.down = True
+        if moves:
+            await node.broker.unload(topic)
+        raw.send(Method.BASIC_REJECT, rejected.tag, False)
+        raw.send(Method.BASIC_ACK, acknowledged.tag, False)
+        await until(lambda: node.broker.parts.offloading.store.counters.read_errors > 2)
+        await raw.publish("q", b"new")
+        store.down = False
+        queue = (await node.broker.existing_topic(topic.name)).subscription_named("queue")
+        await until(lambda: queue.cursor.floor == 2)
+
+
+@pytest.mark.extended
+async def test_a_share_group_gets_its_warm_partition_first(node, store):
+    async with kafka.connected(node.kafka_address) as raw:
+        await raw.create("t", 2)
+        member = ShareMember(raw.call, "m")
+        assert not (await member.heartbeat("t")).error
+        for body in BODIES:
+            await raw.produce("t", wire.batch(body), 0)
+        await raw.produce("t", wire.batch(b"warm"), 1)
+        topic = node.broker.registry.get("persistent://public/default/t-partition-0")
+        await topic.subscription_named("g").seek_ordinal(3)
+        await offload(node, "t-partition-0", unload=True)
+
+        async def fetched(count):
+            found = []
+            while len(found) < count:
+                for one in partitions_in(await member.fetch(60_000)):
+                    assert not one.error
+                    found += (value for value, _ in acquired_in(one).values())
+            return found
+
+        store.responding.clear()
+        assert await fetched(1) == [b"warm"]
+        store.responding.set()
+        assert await fetched(3) == BODIES[3:]
+
+
+@pytest.mark.extended
+async def test_the_sdk_is_served_beside_a_puller_that_waits(node, store):
+    async with Client(f"magnetar://{node.address}") as client:
+        await (await client.subscribe("t", "cold", consumer_type=ConsumerType.Shared)).close()
+        producer = await client.create_producer("t")
+        for body in BODIES:
+            await producer.send(body)
+        await client.admin.subscriptions.skip("t", "cold", 3)
+        await offload(node, "t", unload=True)
+        store.responding.clear()
+
+        puller = await client.create_puller("t", "cold")
+        assert await puller.pull() == []
+        reader = await client.create_reader("t", MessageId.latest)
+        assert not await reader.has_message_available()
+        await producer.send(b"new")
+        assert (await reader.read_next(60_000)).data == b"new"
+        assert (await client.admin.topics.stats("t")).messages == len(BODIES) + 1
+        await client.admin.diagnose()
+        store.responding.set()
+        pulled = []
+        while len(pulled) < 4:
+            pulled += await puller.pull(wait_millis=60_000)
+        assert [one.data for one in pulled] == [*BODIES[3:], b"new"]
