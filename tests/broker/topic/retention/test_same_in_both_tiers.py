@@ -64,7 +64,9 @@ async def seen_by_readers(client, name):
 @pytest.mark.extended
 async def test_seeks_searches_copies_and_compaction_are_the_same():
     settings = {"object_store": MemoryObjects(), "offload": OFFLOAD_LIMITS, "pulsar_port": 0}
-    async with clusters("east", "west", settings=settings, retention_minutes=-1) as (east, west):
+    async with clusters(
+        "east", "west", settings=settings, retention_minutes=-1, priority_dispatch=True
+    ) as (east, west):
         await east.client.admin.topics.create(TOPIC)
         await east.cut_off(west)
         await fill(east)
