@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import partial
 from typing import ClassVar, Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
@@ -89,6 +89,7 @@ class ManagedLog(LogPositions):
     ) -> None:
         self._owned = owned
         self._offloading = offloading
+        self._moved: MovedLedgers | None = None
         self._ledgers = ledgers
         self._clock = clock
         self._policy = policy
@@ -244,10 +245,14 @@ class ManagedLog(LogPositions):
         """Return the steps that move the topic's ledgers to the object store."""
         return OffloadedLedgers(self._owned, self._ledgers, offloading, self.update_record)
 
-    @cached_property
+    @property
     def moved(self) -> MovedLedgers:
         """The search for ledgers that were offloaded, although the record does not say so."""
-        return MovedLedgers(self._owned, self._ledgers, self._offloading, self.update_record)
+        if self._moved is None:
+            self._moved = MovedLedgers(
+                self._owned, self._ledgers, self._offloading, self.update_record
+            )
+        return self._moved
 
     def offloaded_reader(self, info: LedgerInfo) -> OffloadedReader:
         """Return a reader of the ledger's object. Raises StoreUnavailable without a store."""
@@ -356,6 +361,8 @@ class ManagedLog(LogPositions):
         If `successor` is given, that broker is recorded as the new owner (M16). Otherwise this
         broker stays the recorded owner until another broker takes the topic. Raises LedgerFenced.
         """
+        if self._moved is not None:
+            self._moved.close()
         await self.schedule.close()
         self._handing_over = successor is not None
         await all_done([self._chain.close(), self.state.close()])
@@ -457,6 +464,8 @@ class ManagedLog(LogPositions):
             return
         self._fenced = True
         self._owned.fence(str(error))
+        if self._moved is not None:
+            self._moved.close()
         self._chain.fence(error)
         self.state.fence(error)
         self.schedule.fence(error)

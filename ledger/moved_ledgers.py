@@ -23,9 +23,9 @@ from ledger.offload.layout import ObjectIndex
 from ledger.offload.search import FoundObject, best_of, uploads_of
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.transfer import within
+from ledger.offload.waiting import StoreUnavailable, wait_for_search
 from ledger.offloaded_ledgers import Offloading
 from ledger.topic_record import OwnedTopic
-from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import EntryUnknown, LedgerFenced, MetadataError, NotSupported, RecoveryAborted
 from magnetar.ids import LedgerId
 from magnetar.runtime.object_store import ObjectStoreError, SizedParts
@@ -52,7 +52,7 @@ class MovedLedgers:
         self._ledgers = ledgers
         self._offloading = offloading
         self._update = update
-        self._searches: SharedCalls[tuple[LedgerId, bool], bool] = SharedCalls()
+        self._searches: dict[tuple[LedgerId, bool], asyncio.Task[bool]] = {}
         self._absent_s: dict[LedgerId, float] = {}
 
     async def find(self, ledger_id: LedgerId, *, is_lost: bool = True) -> bool:
@@ -60,21 +60,42 @@ class MovedLedgers:
 
         `is_lost` says that the bookies certainly lack an entry. The ledger then leaves them, which
         ends their attempts to repair it. Raises EntryUnknown if the store gives no certain answer.
+        The search continues if its caller stops waiting.
         """
         now_s = self._ledgers.clock.monotonic_s()
         self._absent_s = {one: s for one, s in self._absent_s.items() if now_s - s < ABSENT_FOR_S}
         if ledger_id in self._absent_s:
             return False
+        if (search := self._searches.get(key := (ledger_id, is_lost))) is None:
+            search = asyncio.create_task(self._find(*key), name="search for an object")
+            search.add_done_callback(partial(self._ended, key))
+            self._searches[key] = search
+        await (wait_for_search(search) if self._offloading else asyncio.wait([search]))
+        if search.cancelled():
+            raise EntryUnknown(f"cannot read ledger {ledger_id}: its topic was closed")
+        return search.result()
+
+    def close(self) -> None:
+        """Cancel the running searches."""
+        for search in self._searches.values():
+            search.cancel()
+
+    def _ended(self, key: tuple[LedgerId, bool], search: asyncio.Task[bool]) -> None:
+        del self._searches[key]
+        if not search.cancelled():
+            search.exception()  # it may have no caller left
+
+    async def _find(self, ledger_id: LedgerId, is_lost: bool) -> bool:
         try:
-            search = partial(self._search, ledger_id, is_lost)
-            is_found = await self._searches.join((ledger_id, is_lost), search)
+            is_found = await self._search(ledger_id, is_lost)
         except (*_UNCERTAIN, MetadataError, LedgerFenced) as error:
-            raise EntryUnknown(
+            kind = StoreUnavailable if isinstance(error, ObjectStoreError) else EntryUnknown
+            raise kind(
                 f"cannot read ledger {ledger_id} from the bookies, and it may have been offloaded:"
                 f" {_reason(ledger_id, error)}"
             ) from error
         if not is_found:
-            self._absent_s[ledger_id] = now_s
+            self._absent_s[ledger_id] = self._ledgers.clock.monotonic_s()
         return is_found
 
     async def _search(self, ledger_id: LedgerId, is_lost: bool) -> bool:

@@ -52,6 +52,15 @@ async def loaded(cache: ReadCache, wanted: Wanted[_Value], max_wait_s: float) ->
     return found
 
 
+async def wait_for_search(search: asyncio.Task[Any]) -> None:
+    """Wait for the end of a search, but only briefly if the task has chosen to limit its wait."""
+    task, get = _chosen.get()
+    is_limited = get is not None and task is asyncio.current_task()
+    await asyncio.wait([search], timeout=SHORT_WAIT_S if is_limited else None)
+    if not search.done():
+        raise StoreUnavailable(f"the store is being searched for an {OFFLOADED_LEDGER}; try again")
+
+
 def short_wait() -> AbstractContextManager[None]:
     """Limit the wait for work that can do without the entry, such as statistics."""
     return _choosing(partial(_get_unless_late, SHORT_WAIT_S))

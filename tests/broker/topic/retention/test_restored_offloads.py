@@ -13,6 +13,7 @@ from broker.service.doctor.findings import Code
 from broker.service.doctor.server_rules import of_servers
 from broker.topic.log.holes import hole_at
 from ledger.offload.cleaner import ADOPTION_TIMEOUT_MS
+from ledger.offload.waiting import StoreUnavailable, short_wait
 from ledger.position import Position
 from magnetar.errors import (
     EntryNotFound,
@@ -397,3 +398,14 @@ async def test_a_broker_searches_the_store_when_it_starts(made, monkeypatch):
     monkeypatch.undo()
     registry = (await with_store(made, OFF)).broker.registry
     await until(lambda: registry.get(TOPIC) and tiers(registry.get(TOPIC)) == ["store"] * 3)
+
+
+async def test_a_search_outlives_a_reader_that_does_not_wait(made, monkeypatch):
+    await restore(made, await offloaded_after_backup(made))
+    topic = await (await with_store(made, OFF)).topic()
+    monkeypatch.setattr("ledger.offload.waiting.SHORT_WAIT_S", 0)
+    made.object_store.responding.clear()
+    with short_wait(), pytest.raises(StoreUnavailable):
+        await topic.log.managed.read(topic.log.managed.first_position, 1, 1)
+    made.object_store.responding.set()
+    await until(lambda: tiers(topic)[0] == "store")
