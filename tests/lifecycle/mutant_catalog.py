@@ -258,4 +258,33 @@ CATALOG = (
         sites=1,
         symptom="the group rollout of .* lacks",
     ),
+    Mutant(
+        "objects_outlive_their_ledgers",
+        "O3: the objects of a deleted topic, and of trimmed ledgers, stay in the store",
+        (
+            Change(
+                "ledger/offload/cleaner.py", 'self._add((one, "") for one in ledger_ids)', "pass"
+            ),
+            Change(
+                "ledger/offload/cleaner.py",
+                " + [one for of_ledger in uploads.values() for one in of_ledger]",
+                "",
+            ),
+        ),
+        sites=1,
+        symptom="the object store of .* keeps",
+    ),
+    Mutant(
+        "search_passes_a_store_that_is_down",
+        "O4: a failed request to the object store is taken for a lost ledger",
+        (
+            Change(
+                "ledger/offload/reader.py",
+                'EntryUnknown(f"cannot read',
+                'LedgerNotFound(f"cannot read',
+            ),
+        ),
+        sites=1,
+        symptom="passes .* in an outage",
+    ),
 )

@@ -63,6 +63,7 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
         copy_tree(scratch)
         for name in ("tests/lifecycle", "tests/bookie", "tests/broker", "tests/client"):
             shutil.copytree(ROOT / name, scratch / name, dirs_exist_ok=True)
+        shutil.copy(ROOT / "tests/memory_objects.py", scratch / "tests")
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
         return _search(options, mutant, scratch)

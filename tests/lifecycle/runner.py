@@ -15,6 +15,7 @@ from tests.lifecycle.steps import STEPS, Step
 from tests.lifecycle.steps.backlogs import create_subscription
 from tests.lifecycle.steps.consuming import subscribe, work
 from tests.lifecycle.steps.mqtt import check_displays, connect_all_devices
+from tests.lifecycle.steps.offloading import change_offloading, check_no_leftovers
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.queues import check_queues, consume_all_queues
 from tests.lifecycle.steps.replication import turn_replication_on
@@ -23,7 +24,7 @@ from tests.lifecycle.steps.retaining import create_log
 from tests.lifecycle.steps.topics import create_topic
 from tests.lifecycle.steps.users import check_access
 from tests.lifecycle.verdict import TIMEOUT_S, Violation
-from tests.lifecycle.world import LOGS, SUBSCRIPTIONS, TOPICS, Shape, World
+from tests.lifecycle.world import LOGS, NAMESPACE, SUBSCRIPTIONS, TOPICS, Shape, World
 
 EMPHASES = (0.2, 1, 1, 3)
 """Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
@@ -119,6 +120,8 @@ async def _start(world: World) -> None:
     if world.standby and world.chance(0.8):
         world.note("replicated")
         await turn_replication_on(world, world.standby)
+    if world.chance(0.7):
+        await change_offloading(world, NAMESPACE)
     topic = await create_topic(world, TOPICS[0])
     await create_subscription(world, (topic, SUBSCRIPTIONS[0]))
     if world.chance(0.8):
@@ -154,3 +157,4 @@ async def _finish(world: World) -> None:
     await consume_all_queues(world)
     await connect_all_devices(world)
     await check_all(world)
+    await check_no_leftovers(world)

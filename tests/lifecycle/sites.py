@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import os
+import re
 import socket
 from dataclasses import dataclass, field
 from random import Random
@@ -24,6 +25,7 @@ from broker.settings import (
     ReplicationLimits,
     RocketMqLimits,
 )
+from ledger.offload.limits import OffloadLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
 from magnetar.enums import AccessControlMode
@@ -34,12 +36,15 @@ from magnetar.runtime.tcp import TcpNetwork
 from magnetar.tokens import Key
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
+from metadata.offloads import ObjectStoreRepository
 from metadata.restorations import Restorations
+from metadata.topics import all_topics
 from metadata.tree import Node
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.lifecycle.verdict import TIMEOUT_S
+from tests.memory_objects import MemoryObjects
 from tests.sim.memory_index import MemoryIndex
 
 SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
@@ -60,7 +65,7 @@ LIMITS = BrokerLimits(
     ),
 )
 """Limits with short intervals for periodic work, and without short timeouts."""
-
+OFFLOAD = OffloadLimits(block_bytes=5_000, retry_max_s=0.2, sweep_interval_s=2, missing_object_s=0)
 
 PROTOCOLS = ("grpc", "kafka", "amqp", "mqtt")
 """The protocols whose clients stay connected, and so need the same port after a restart."""
@@ -107,17 +112,21 @@ class MemoryBackend:
 
 @dataclass
 class Data:
-    """The content of a site's data folder."""
+    """The content of a site's data folder and object store."""
 
     metadata: MemoryBackend = field(default_factory=MemoryBackend)
     disk: MemoryDisk = field(default_factory=MemoryDisk)
     index: MemoryIndex = field(default_factory=MemoryIndex)
+    objects: MemoryObjects = field(default_factory=MemoryObjects)
 
     def copy(self) -> Data:
+        objects = MemoryObjects()
+        objects.objects = dict(self.objects.objects)
         return Data(
             copy.deepcopy(self.metadata),
             self.disk.crash(),
             self.index.crash(self.index.unflushed_batches),
+            objects,
         )
 
 
@@ -241,6 +250,7 @@ class Site:
             BrokerId(f"b{number}"),
             listen=ports["grpc"],
             limits=LIMITS,
+            offload=OFFLOAD,
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
@@ -254,7 +264,13 @@ class Site:
             pulsar_port=0 if self.has_pulsar_port else None,
         )
         node = BrokerNode(
-            settings, session, TcpNetwork(), self._clock, self._new_random(), defaults=ONE_COPY
+            settings,
+            session,
+            TcpNetwork(),
+            self._clock,
+            self._new_random(),
+            defaults=ONE_COPY,
+            object_store=self.data.objects,
         )
         self._brokers[number] = node, session
         await node.start()
@@ -290,6 +306,21 @@ class Site:
                     await loaded.log.managed.roll()  # retention would wait until it is idle
                     await broker.parts.maintenance.maintain(loaded)
         await brokers[0].topic_scanner.remove_drained(topic)
+
+    async def unneeded_objects(self) -> list[str]:
+        """Return the keys that nothing names, except those from before a restore (O6)."""
+        _, session = self._brokers[0]
+        if (record := await ObjectStoreRepository(session).read()) is None:
+            return []
+        needed = {f"{record.folder}/{record.marker}"} | {
+            f"{record.folder}/ledgers/{info.ledger_id}/{info.offload.name}"
+            async for topic in all_topics(session)
+            for info in topic.ledgers
+            if info.offload is not None
+        }
+        generation = (await Restorations(session).read()).end
+        own = re.compile(rf"{record.folder}/(marker-|ledgers/\d+/){generation:x}-")
+        return [key for key in self.data.objects.objects.keys() - needed if own.match(key)]
 
     async def close(self) -> None:
         try:

@@ -12,6 +12,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     kafka,
     mqtt,
     mqtt_exchange,
+    offloading,
     operating,
     publishing,
     pulsar,

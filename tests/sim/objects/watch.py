@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from broker.service.broker import Broker
@@ -233,16 +234,19 @@ class OffloadWatch:
         loop = self._world.loop
         deadline_s = loop.time() + FINISH_S
         self.service.finish_late()
-        while left := next(self._left(), None):
+        # Some clients of a world never stop publishing.
+        ledger_ids = {info.ledger_id for topic in self._topics() for info in topic.ledgers}
+        keys = [*self.service.objects]
+        while left := next(chain(self._undone(ledger_ids), self._left_over(keys)), None):
             if loop.time() > deadline_s:
                 raise SimulationError(f"after {FINISH_S:g} s without faults: {left}")
             await asyncio.sleep(0.1)
 
-    def _left(self) -> Iterator[str]:
+    def _undone(self, ledger_ids: set[int]) -> Iterator[str]:
         policies = self._world.policies
         for topic in self._topics():
             size_bytes = 0
-            for info in reversed(topic.ledgers):
+            for info in (one for one in reversed(topic.ledgers) if one.ledger_id in ledger_ids):
                 size_bytes += info.size_bytes
                 is_due = info.entries > 0 and size_bytes > policies.offload_threshold_bytes
                 if is_due and info.offload is None:
@@ -251,10 +255,12 @@ class OffloadWatch:
                     yield f"O2 ledger {info.ledger_id} of {topic.name} stays on the bookies"
                 if not info.on_bookies and info.ledger_id in self._world.audit.ledgers:
                     yield f"O2 ledger {info.ledger_id} of {topic.name} is not deleted"
+
+    def _left_over(self, keys: list[str]) -> Iterator[str]:
         if not (marker := self._stored(paths.OBJECT_STORE, decode_object_store)):
             return
         needed = {*self._named(), f"{marker.folder}/{marker.marker}"}
-        for key in self.service.objects:
+        for key in filter(self.service.objects.__contains__, keys):
             is_own = key.startswith(marker.folder) and self._is_of_this_generation(key)
             if is_own and key not in needed:
                 yield f"O3 {key} is left over"
