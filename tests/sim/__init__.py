@@ -6,6 +6,7 @@ checks that they find known defects. Start reading at `world`.
 - `world`, `worlds`, `cluster_world`, `log_world`, and the folders: a run's phases, by workload.
 - `loop`, `clock`, `network`, `disk`, `store`, `memory_index`: the simulated machines.
 - `objects`: the object store, its faults and the checks of offloading.
+- `backups`: backups under faults, and their restore into a new cluster.
 - `processes`, `broker_process`, `log_owner`, `forwarder`: the real code on those machines.
 - `client_process`, `keyed_consumer`, `mortal_worker`, `messages`: the clients.
 - `operator_tools`, `schedule_operator`, `balancing`: administrative activity.

@@ -92,8 +92,9 @@ class MetadataAudit:
                 ledger = decode_ledger(node.value)
                 self.ledgers[ledger.ledger_id] = ledger
             elif path.startswith("/topics/") and node.value:
-                topic = self._whole(decode_topic(node.value))
-                self.topics[topic.name] = topic
+                topic = decode_any_topic(node.value)
+                if isinstance(topic, TopicRecord):
+                    self.topics[topic.name] = self._whole(topic)
         self.deleted = seen - self.ledgers.keys()
         named = {one for topic in self.topics.values() for one in topic.every_ledger}
         return lacking - (self.ledgers.keys() & named)

@@ -153,10 +153,15 @@ class BrokerProcess(LedgerUser):
             limits = replace(limits, topic_scan_interval_s=3.0)
             settings = replace(context.settings, limits=limits, offload=offloads.plan.limits)
             context = replace(context, settings=settings, object_store=offloads.connect(self))
+        if backups := self.world.backups:
+            settings = replace(context.settings, backup=offloads.plan.backup_limits)
+            context = replace(context, settings=settings, send_cut=partial(backups.send_cut, self))
         broker = Broker(self.adjusted(context))
         await broker.start()
         await self.network.listen(address, self._accept)
         self.broker = broker
+        if backups:
+            await backups.serve(self)
         if offloads:
             self.world.loop.spawn(self.host.run_queue, offloads.read_cold(broker, self.chance()))
         if config.hand_offs:

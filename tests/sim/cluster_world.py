@@ -14,6 +14,7 @@ from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import MagnetarError
 from tenants.policies import TopicPolicies
+from tests.sim.backups.watch import BackupWatch
 from tests.sim.balancing import BALLAST_TOPICS, Ballast, HandOffWatch
 from tests.sim.broker_process import BrokerProcess
 from tests.sim.checkers import StoredMessage, check_ack_order, check_dead_letters, check_log
@@ -106,6 +107,7 @@ class ClusterWorld(World):
         super().__init__(config, keep_trace, shared)
         if plan := draw_offloading(config.seed):
             self.offloads = OffloadWatch(self, plan)
+            self.backups = BackupWatch(self) if plan.backup_limits else None
             config.max_ledger_entries = min(config.max_ledger_entries, plan.max_ledger_entries)
         quorums = config.quorums
         self.policies = TopicPolicies(
@@ -277,7 +279,7 @@ class ClusterWorld(World):
         for broker in self.broker_processes:
             broker.stop()
         await asyncio.sleep(0.2)
-        dead = await self._dead_letters()
+        dead = await self.dead_letters()
         dead_keys = {(m.producer, m.sequence_id) for m in dead}
         final = await self._final_consumer(dead_keys)
         for broker in self.broker_processes:
@@ -300,7 +302,7 @@ class ClusterWorld(World):
         self.violations += self._check_cursor(auditor.stored, final.received, dead_keys)
         self.violations += await check_all_copies(self)
 
-    async def _dead_letters(self) -> list[StoredMessage]:
+    async def dead_letters(self) -> list[StoredMessage]:
         """Return the messages of the dead-letter topic, if it exists."""
         if not self.audit.topics.get(DEAD):
             return []

@@ -164,14 +164,14 @@ class Summary:
         self.rare_total: Counter[str] = Counter()
         self.faults: Counter[str] = Counter()
         self.workloads: Counter[str] = Counter()
-        self.may_offload = False
+        self.has_object_stores = False
         self.steps = 0
         self.virtual_s = 0.0
 
     def add(self, outcome) -> None:  # type: ignore[no-untyped-def]
         self.seeds += 1
         self.workloads[outcome.workload] += 1
-        self.may_offload |= outcome.seed >= FIRST_SEED and outcome.workload != "log"
+        self.has_object_stores |= outcome.seed >= FIRST_SEED and outcome.workload == "cluster"
         self.acknowledged += outcome.acknowledged
         faults = sum(outcome.faults.values())
         problems = list(outcome.violations)
@@ -200,9 +200,12 @@ class Summary:
 
     def print(self, elapsed_s: float) -> None:
         from tests.sim import rare_states
-        from tests.sim.objects import watch
+        from tests.sim.backups import watch as backups
+        from tests.sim.objects import watch as objects
 
-        required = rare_states.REQUIRED + (watch.REQUIRED if self.may_offload else ())
+        required = rare_states.REQUIRED
+        if self.has_object_stores:
+            required += objects.REQUIRED + backups.REQUIRED
         least = f", at least {self.least_acknowledged} and {self.least_faults} faults a seed"
         print(
             f"\n{self.seeds} seeds ({_listed(self.workloads)}) in {elapsed_s:.1f} s "

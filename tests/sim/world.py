@@ -14,6 +14,7 @@ from ledger.wire import AddRequest
 from magnetar.errors import LedgerError, MagnetarError
 from metadata.cluster import ClusterKeys, initialize_cluster
 from tests.sim.audit import MetadataAudit
+from tests.sim.backups.watch import Backup, BackupWatch
 from tests.sim.clock import SimClock
 from tests.sim.config import Config
 from tests.sim.disk import Machine
@@ -89,6 +90,7 @@ class World:
         self.violations: list[str] = []
         self.keys = ClusterKeys()
         self.offloads: OffloadWatch | None = None
+        self.backups: BackupWatch | None = None
 
     # --- for the faults ---------------------------------------------------------------------
     def owner_process(self) -> Process | None:
@@ -154,9 +156,13 @@ class World:
         await self.finish_offloading()
         self.trace.note("checks")
         await self.check()
+        if self.backups is not None:
+            await self.check_restore(self.backups.last)
 
     async def finish_offloading(self) -> None:
         """Wait until all that is due is offloaded, and no unneeded object is left."""
+        if self.backups is not None:
+            await self.backups.finished()
         if self.offloads is not None:
             await self.offloads.finished()
 
@@ -188,6 +194,12 @@ class World:
 
     async def check(self) -> None:
         """Run the final checks, and add their findings to `violations`."""
+
+    def client_state(self) -> Any:
+        """Return what the clients know now, for `check_restore`."""
+
+    async def check_restore(self, backup: Backup) -> None:
+        """Restore the backup into a new cluster, if the workload can check the result."""
 
     def heal(self) -> None:
         """End all faults, so that every process runs and every link works."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.sim.cluster_world import ClusterWorld
+from tests.sim.backups.cluster import RestoringClusterWorld
 from tests.sim.compaction.world import CompactionWorld
 from tests.sim.config import draw
 from tests.sim.half_messages.world import HalfMessageWorld
@@ -61,7 +61,7 @@ def build(
     config = draw(seed, chosen)
     if chosen == "log":
         return LogWorld(config, keep_trace)
-    return ClusterWorld(config, keep_trace)
+    return RestoringClusterWorld(config, keep_trace)
 
 
 def load() -> None:

@@ -62,6 +62,9 @@ class ObjectFaults:
         offloads.service.damage(self._chance.choice(keys))
         return nothing
 
+    def _back_up(self) -> Undo | None:
+        return nothing if self._world.backups.start(self._chance.choice((0, 1, 2))) else None
+
     def _strike_at_upload(self) -> Undo:
         """Kill, pause or replace the broker that sends the next put."""
         world, undo = self._world, []

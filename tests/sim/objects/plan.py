@@ -1,15 +1,18 @@
-"""Whether and how a seed offloads."""
+"""Whether and how a seed offloads, and takes backups."""
 
 from __future__ import annotations
 
 import random
 from dataclasses import dataclass
 
+from ledger.backup.limits import BackupLimits
 from ledger.offload.limits import OffloadLimits
 
 FIRST_SEED = 1_000
 """Lower seeds do not offload, so that they keep finding the mutants of other rules."""
 SHARE = 0.45
+BACKUP_SHARE = 0.5
+"""The share of the seeds with an object store that take backups."""
 MAX_DENIAL_S = 0.6
 FAULT_KINDS = (
     *("objects_down", "objects_full", "slow_listing", "unreliable_objects"),
@@ -29,6 +32,8 @@ class OffloadPlan:
     """The start as a share of the fault phase, the kind, and the duration in seconds."""
     long_outage_s: float | None
     """The start of an outage that lasts until all messages are published."""
+    backup_limits: BackupLimits | None
+    """None if no backups are taken. Their starts are among the `faults`."""
 
 
 def draw_offloading(seed: int) -> OffloadPlan | None:
@@ -48,6 +53,11 @@ def draw_offloading(seed: int) -> OffloadPlan | None:
         (("offload_threshold_bytes", 0),) * 3
         + (("offload_threshold_bytes", 1_500), ("offload_threshold_ms", 300))
     )
+    backups, backup_limits = random.Random(f"{seed}/backup plan"), None
+    if backups.random() < BACKUP_SHARE:
+        pause_s = backups.choice((0.25, 1.0))
+        backup_limits = BackupLimits(max_pause_s=pause_s, retry_s=8.0, retry_delay_s=0.05)
+        faults += [((slot + backups.random()) / 5, "back_up", 0.0) for slot in range(1, 5)]
     return OffloadPlan(
         OffloadLimits(
             uploads=chance.choice((1, 2)),
@@ -64,4 +74,5 @@ def draw_offloading(seed: int) -> OffloadPlan | None:
         delay_max_s=chance.choice((0.002, 0.01, 0.04)),
         faults=faults,
         long_outage_s=chance.uniform(1.0, 3.0) if chance.random() < 0.15 else None,
+        backup_limits=backup_limits,
     )

@@ -42,7 +42,8 @@ class ObjectService:
         self.faults: Counter[str] = Counter()
         self.late: list[Callable[[], object]] = []
         """The puts and deletes that were reported as failed, and will still be applied."""
-        self.on_change: Callable[[str], None] = lambda _key: None
+        self.observers: list[Callable[[str], None]] = []
+        """Called with the key of each object that was stored or deleted."""
         self.on_put: Callable[[Host], None] | None = None
         """Called once, when the next put is sent."""
 
@@ -72,7 +73,7 @@ class ObjectService:
             content = self._flipped(content)
             self.damaged.add(key)
         self.objects[key] = content
-        self.on_change(key)
+        self._notify(key)
 
     def get(self, key: str, offset: int, length: int) -> bytes:
         if key not in self.objects or self._denies(key):
@@ -94,7 +95,11 @@ class ObjectService:
 
     def delete(self, key: str) -> None:
         if self.objects.pop(key, None) is not None:
-            self.on_change(key)
+            self._notify(key)
+
+    def _notify(self, key: str) -> None:
+        for observer in self.observers:
+            observer(key)
 
     def _denies(self, key: str) -> bool:
         """A store that is starting has the marker before its other objects."""

@@ -53,9 +53,10 @@ class OffloadWatch:
         chance = random.Random(f"{world.config.seed}/objects")
         self.service = ObjectService(world.loop, chance, world.trace, self._counts)
         self.service.delay_max_s = plan.delay_max_s
-        self.service.on_change = self._object_changed
+        self.service.observers.append(self._object_changed)
         world.audit.on_topic = self._topic_changed
         self._ever_named: set[str] = set()
+        self._inherited: set[str] = set()
         self._is_in_long_outage = False
         self.on_named: Callable[[str], None] | None = None
         """Called once, with the owner, when the next object is recorded."""
@@ -80,6 +81,11 @@ class OffloadWatch:
             service.objects, service.damaged = dict(objects), set(damaged)
 
         return restore
+
+    def restored(self, *, is_marked: bool) -> None:
+        """Note a restore of the metadata. If it is marked, the present objects must all stay."""
+        self.service.finish_late()  # a real restore takes longer than they do
+        self._inherited = {*self.service.objects} if is_marked else set()
 
     # --- the state --------------------------------------------------------------------------
     def _stored(self, path: str, decode: Callable):
@@ -171,8 +177,11 @@ class OffloadWatch:
         marker = self._stored(paths.OBJECT_STORE, decode_object_store)
         if marker and is_deleted and key.endswith(f"/{marker.marker}"):
             self._fail("O4 the marker was deleted")
+        if is_deleted and key in self._inherited:
+            rule = "B4" if key.startswith("backups/") else "O6"
+            self._fail(f"{rule} a restored cluster deleted {key}, which its original may need")
         if key not in self._ever_named:
-            self._counts[UPLOAD_DELETED] += is_deleted
+            self._counts[UPLOAD_DELETED] += is_deleted and not key.startswith("backups/")
         elif key in self._named():
             step = "O3 deleted" if is_deleted else "O1 written again"
             self._fail(f"{step} while a topic's record names it: {key}")

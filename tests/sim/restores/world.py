@@ -75,7 +75,7 @@ class RestoreWorld(ClusterWorld):
             self.is_restoring = True
             self._stop_servers()
             if self.offloads is not None:
-                self.offloads.service.finish_late()  # a real restore takes longer than they do
+                self.offloads.restored(is_marked=self._kind == ALL_DISKS)
             self.service.tree.set_back(tree)
             self.audit.set_back(self.service.tree)
             for bookie, snapshot, index in disks if self._kind != METADATA else ():

@@ -55,7 +55,7 @@ class TransactionHistory:
     """Each pipeline must process the topic `source`, and each site has all topics."""
 
     def __init__(self, source: str, pipelines: Sequence[str], sites: Sequence[str]) -> None:
-        self._source, self._pipelines, self._sites = source, pipelines, sites
+        self._source, self.pipelines, self._sites = source, pipelines, sites
         self.transactions: list[Transaction] = []
         self.by_id: dict[int, Transaction] = {}
         """Those whose clients know their id. Kafka's producers do not."""
@@ -115,6 +115,9 @@ class TransactionHistory:
     def scanned(self, scan: Scan) -> None:
         self._scans.append(scan)
 
+    def delivered_at(self, site: str) -> set[str]:
+        return {value for place, value in self._received if place == site}
+
     # --- checks
 
     def _committed(self) -> Iterator[Transaction]:
@@ -135,7 +138,7 @@ class TransactionHistory:
                 for site in self._sites:
                     if (site, value) not in self._received:
                         yield f"{value} is committed, but site {site} did not deliver it in {topic}"
-                for pipeline in self._pipelines if topic == self._source else ():
+                for pipeline in self.pipelines if topic == self._source else ():
                     if (pipeline, value) not in processors:
                         yield f"X6 no committed transaction of {pipeline} has processed {value}"
 

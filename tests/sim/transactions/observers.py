@@ -80,7 +80,9 @@ class Scanner(Client):
 
     async def _scan(self, topic: str, way: str, is_final: bool) -> None:
         is_compacted = way == "compacted reader"
-        work = partial(_search, topic) if way == "search" else partial(_read, topic, is_compacted)
+        work = (
+            partial(_search, topic) if way == "search" else partial(read_topic, topic, is_compacted)
+        )
         found = await self.at_owner(topic, lambda owner: call(self.network, owner, work))
         for value, offset in found:
             self.history.read(f"a {way}", self.world.name, value, offset)
@@ -89,7 +91,7 @@ class Scanner(Client):
             self.history.scanned(Scan(f"a {way}", topic, values, is_compacted, is_final))
 
 
-async def _read(topic: str, is_compacted: bool, there) -> list[tuple[str, int | None]]:
+async def read_topic(topic: str, is_compacted: bool, there) -> list[tuple[str, int | None]]:
     inbox, found, at = asyncio.Queue(), [], (-1, -1)
     request = replace(READER, topic=topic, read_compacted=is_compacted)
     session = await there.broker.open_consumer(SYSTEM, request, inbox.put_nowait, inbox.put_nowait)

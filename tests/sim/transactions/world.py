@@ -11,6 +11,8 @@ from broker.api.requests import SubscriptionKind
 from broker.features.transactions.feature import count_unfinished
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.peers import Peer, PeerRepository, PeersRecord
+from tests.sim.backups.transactions import ClientState, check_restore
+from tests.sim.backups.watch import Backup
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults
 from tests.sim.kafka.clients import GROUP
@@ -170,6 +172,12 @@ class TransactionWorld(Site):
         await self.within("the last scans end", LIVENESS_LIMIT_S, lambda: not self._scanner.final)
         await self._until_none(self._unfinished)
         await self._until_none(self.transactions.missing)
+
+    def client_state(self) -> ClientState:
+        return ClientState.of(self, self.transactions)
+
+    async def check_restore(self, backup: Backup) -> None:
+        await check_restore(self, self.transactions, backup)
 
     def _unfinished(self) -> Iterator[str]:
         for broker in filter(None, (one.broker for one in self.broker_processes)):
