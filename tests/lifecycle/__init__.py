@@ -11,6 +11,7 @@ docs/internals/testing.md says how to run it and how to add a step.
 - `reading`: compares what readers, searches and followers get with the model.
 - `verdict`: violations, and waits for a condition.
 - `sites`: clusters in this process, with restarts and backups.
+- `restore_tool`: fills a new cluster from a backup, as `magnetar restore` does.
 - `workers`: streams, pullers, handlers and patterns behind one interface.
 - `followers`: readers and Kafka consumers that stay connected.
 - `protocol_workers`: AMQP and MQTT consumers that stay connected.

@@ -280,8 +280,8 @@ CATALOG = (
         (
             Change(
                 "ledger/offload/reader.py",
-                'EntryUnknown(f"cannot read',
-                'LedgerNotFound(f"cannot read',
+                "EntryUnknown(self._failed(",
+                "LedgerNotFound(self._failed(",
             ),
         ),
         sites=1,

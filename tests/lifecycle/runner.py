@@ -12,6 +12,7 @@ from random import Random
 from tests.lifecycle.checks import check_all, check_standby
 from tests.lifecycle.reading import check_readable
 from tests.lifecycle.steps import STEPS, Step
+from tests.lifecycle.steps.backing_up import back_up_running, move_to_new_cluster
 from tests.lifecycle.steps.backlogs import create_subscription
 from tests.lifecycle.steps.consuming import subscribe, work
 from tests.lifecycle.steps.mqtt import check_displays, connect_all_devices
@@ -30,6 +31,8 @@ EMPHASES = (0.2, 1, 1, 3)
 """Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
 CHECK_CHANCE = 0.12
 """How often a step is followed by a check. That loads the topics, which can hide a fault."""
+NEW_CLUSTER_CHANCE = 0.7
+"""How often the steps are followed by a backup and its restore, if they included none."""
 STEP_TIMEOUT_FACTOR = 5
 """A step counts as hung after this many times `TIMEOUT_S`."""
 
@@ -91,6 +94,9 @@ async def run_seed(
             await perform(f"{index:3} {step.name} {_shown(target)}", step.run(world, target))
             if Random(f"{seed} {index} check").random() < CHECK_CHANCE:
                 await perform("    check", _check(world))
+        world.random = Random(f"{seed} new cluster")
+        if "restore" not in without and world.chance(NEW_CLUSTER_CHANCE):
+            await perform("    new cluster", move_to_new_cluster(world))
         world.random = Random(f"{seed} end")
         await perform("    end", _finish(world))
     except Violation as violation:
@@ -131,7 +137,7 @@ async def _start(world: World) -> None:
         await world.publish(topic, 3)
         if not world.standby and world.chance(0.6):
             await subscribe(world, (topic, SUBSCRIPTIONS[0]))
-        await back_up(world, world.active)
+        await world.random.choice((back_up, back_up_running))(world, world.active)
 
 
 async def _check(world: World) -> None:

@@ -25,6 +25,7 @@ from broker.settings import (
     ReplicationLimits,
     RocketMqLimits,
 )
+from ledger.backup.limits import BackupLimits
 from ledger.offload.limits import OffloadLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
@@ -43,6 +44,7 @@ from metadata.tree import Node
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
+from tests.lifecycle.restore_tool import restore_backup
 from tests.lifecycle.verdict import TIMEOUT_S
 from tests.memory_objects import MemoryObjects
 from tests.sim.memory_index import MemoryIndex
@@ -115,19 +117,35 @@ class Data:
     """The content of a site's data folder and object store."""
 
     metadata: MemoryBackend = field(default_factory=MemoryBackend)
-    disk: MemoryDisk = field(default_factory=MemoryDisk)
-    index: MemoryIndex = field(default_factory=MemoryIndex)
+    disks: list[tuple[MemoryDisk, MemoryIndex]] = field(default_factory=lambda: _empty_disks(1))
+    """One for each bookie."""
     objects: MemoryObjects = field(default_factory=MemoryObjects)
+    inherited: frozenset[str] = frozenset()
+    """The objects of the cluster from whose backup this one was restored."""
 
     def copy(self) -> Data:
         objects = MemoryObjects()
         objects.objects = dict(self.objects.objects)
         return Data(
             copy.deepcopy(self.metadata),
-            self.disk.crash(),
-            self.index.crash(self.index.unflushed_batches),
+            [(disk.crash(), index.crash(index.unflushed_batches)) for disk, index in self.disks],
             objects,
+            self.inherited,
         )
+
+    def only_objects(self, *, with_offloaded: bool) -> Data:
+        """Return what is left if all disks are lost: the backups, and perhaps the other objects."""
+        objects = MemoryObjects()
+        objects.objects = {
+            key: content
+            for key, content in self.objects.objects.items()
+            if with_offloaded or key.startswith("backups/")
+        }
+        return Data(objects=objects, inherited=frozenset(objects.objects))
+
+
+def _empty_disks(count: int) -> list[tuple[MemoryDisk, MemoryIndex]]:
+    return [(MemoryDisk(), MemoryIndex()) for _ in range(count)]
 
 
 def _reserved_port() -> socket.socket:
@@ -139,7 +157,7 @@ def _reserved_port() -> socket.socket:
 
 
 class Site:
-    """Metadata, one bookie, and brokers that keep their addresses. Access control is enforced."""
+    """Metadata, bookies, and brokers that keep their addresses. Access control is enforced."""
 
     def __init__(
         self,
@@ -158,7 +176,7 @@ class Site:
         self._ports = [{name: _reserved_port() for name in PROTOCOLS} for _ in range(brokers)]
         self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
         self._store: EmbeddedStore | None = None
-        self._bookie: BookieNode | None = None
+        self._bookies: list[BookieNode] = []
         self._operator: Client | None = None
 
     def __str__(self) -> str:
@@ -208,6 +226,23 @@ class Site:
         return self.operator.admin
 
     async def start(self, *, restored: bool = False) -> None:
+        await self._start_storage(restored)
+        for number in self.brokers:
+            await self.start_broker(number)
+
+    async def start_from(self, backup_id: str, bookies: int, min_brokers: int) -> None:
+        """Start as a new cluster, from a backup in the object store. No address is given up."""
+        self.data.disks = _empty_disks(bookies)
+        while len(self._ports) < min_brokers:
+            self._ports.append({name: _reserved_port() for name in PROTOCOLS})
+        await self._start_storage(restored=False)
+        session = self._store.open_session()
+        await restore_backup(session, self.data.objects, backup_id, self._clock, self._new_random())
+        await session.close()
+        for number in self.brokers:
+            await self.start_broker(number)
+
+    async def _start_storage(self, restored: bool) -> None:
         os.environ[SECRET_VARIABLE] = KEY.material.decode()
         is_new = not self.data.metadata.nodes
         store = self._store = EmbeddedStore(self.data.metadata, self._clock)
@@ -219,25 +254,28 @@ class Site:
             )
         if restored:  # as a standalone does when its folder is a copy
             await Restorations(session).note_whole(self._clock.wall_ms())
-        self._bookie = BookieNode(
-            BookieSettings(BookieId("k1"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False),
-            session,
-            TcpNetwork(),
-            self.data.disk,
-            self.data.index,
-            self._clock,
-            self._new_random(),
-            on_fatal=lambda _error: None,
-        )
-        await self._bookie.start()
-        for number in self.brokers:
-            await self.start_broker(number)
+        for number, (disk, index) in enumerate(self.data.disks, 1):
+            settings = BookieSettings(
+                BookieId(f"k{number}"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False
+            )
+            bookie = BookieNode(
+                settings,
+                session,
+                TcpNetwork(),
+                disk,
+                index,
+                self._clock,
+                self._new_random(),
+                on_fatal=lambda _error: None,
+            )
+            self._bookies.append(bookie)
+            await bookie.start()
 
     async def stop(self, *, crash: bool = False) -> None:
         for number in [*self._brokers]:
             await self.stop_broker(number, crash=crash)
-        bookie, store, self._bookie, self._store = self._bookie, self._store, None, None
-        if bookie is not None:
+        bookies, store, self._bookies, self._store = self._bookies, self._store, [], None
+        for bookie in bookies:
             await bookie.stop()
         if store is not None:
             await store.close()
@@ -251,6 +289,7 @@ class Site:
             listen=ports["grpc"],
             limits=LIMITS,
             offload=OFFLOAD,
+            backup=BackupLimits(max_pause_s=30, retry_delay_s=0.1),
             forwarding=ForwarderLimits(idle_timeout_s=1),
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,

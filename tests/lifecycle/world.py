@@ -78,6 +78,8 @@ class Backup:
     topology: Topology | None
     fleet: Fleet | None
     account: Account | None
+    backup_id: str = ""
+    """Set if brokers took the backup. Then `data` has only the object store."""
 
 
 class World:
@@ -111,6 +113,8 @@ class World:
         self.outlived: set[tuple[Worker, str]] = set()
         """Workers that may still have messages of a deleted topic, or that a restore has lost."""
         self.backups: dict[Site, Backup] = {}
+        self.has_new_cluster = False
+        """Whether a backup that brokers took was restored."""
         self.uncommitted: set[int] = set()
         """The messages of open and aborted transactions."""
         self.in_transaction = False

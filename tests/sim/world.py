@@ -210,6 +210,8 @@ class World:
         self.config.store.loss_chance = 0.0
         self.config.store.delay_max_s = min(self.config.store.delay_max_s, 0.005)
         self.config.disks.slow_chance = 0.0
+        if self.offloads is not None:
+            self.offloads.service.delay_max_s = 0.002
         for machine in self.machines:
             machine.full = machine.fail_next_sync = False
             machine.slow_s = 0.0

@@ -2,6 +2,7 @@
 
 from tests.lifecycle.steps import (  # noqa: F401
     aborting,
+    backing_up,
     backlogs,
     compacting,
     consuming,

@@ -100,3 +100,5 @@ async def check_no_leftovers(world: World) -> None:
             require(not unneeded, GONE, f"the object store of {site} keeps {listed(unneeded)}")
 
         await eventually(check)
+        gone = site.data.inherited - site.data.objects.objects.keys()
+        require(not gone, LOST, f"{site} has deleted its original's {listed(gone)}")

@@ -23,11 +23,11 @@ from tests.lifecycle.workers import Puller, Worker
 from tests.lifecycle.world import Backup, World, full
 
 
-def _restorable(world: World) -> list[Site]:
+def restorable(world: World) -> list[Site]:
     return world.sites if world.replicating or not world.standby else []
 
 
-@step(2.5, lambda world: [site for site in _restorable(world) if site not in world.backups])
+@step(2.5, lambda world: [site for site in restorable(world) if site not in world.backups])
 async def back_up(world: World, site: Site) -> None:
     await check_displays(world)  # the backup must not owe what a display has acknowledged
     await site.stop()
@@ -37,7 +37,7 @@ async def back_up(world: World, site: Site) -> None:
     await site.start()
 
 
-@step(5, lambda world: [site for site in _restorable(world) if site in world.backups])
+@step(5, lambda world: [site for site in restorable(world) if site in world.backups])
 async def restore(world: World, site: Site) -> None:
     """Restore a backup. A single site resets the model too, and a replicated one is refilled."""
     backup = world.backups[site]
@@ -167,7 +167,13 @@ async def _put_back(world: World, site: Site, backup: Backup) -> None:
             states[site] = copy.deepcopy(state)
     for content in world.topologies[site].queues.values() if backup.topology else ():
         content.had_worker = True
-    await site.start(restored=bool(backup.data.metadata.nodes))
+    if backup.backup_id:
+        bookies, brokers = world.random.choice((1, 1, 2, 3)), world.random.choice((1, 1, 2))
+        await site.start_from(backup.backup_id, bookies, brokers)
+        world.note(f"into a new cluster with {bookies} bookies and {len(site.brokers)} brokers")
+        world.has_new_cluster = True
+    else:
+        await site.start(restored=bool(backup.data.metadata.nodes))
 
 
 async def _after_restore_beside_peer(world: World, site: Site, backup: Backup) -> None:

@@ -57,7 +57,7 @@ def draw_offloading(seed: int) -> OffloadPlan | None:
     if backups.random() < BACKUP_SHARE:
         pause_s = backups.choice((0.25, 1.0))
         backup_limits = BackupLimits(max_pause_s=pause_s, retry_s=8.0, retry_delay_s=0.05)
-        faults += [((slot + backups.random()) / 5, "back_up", 0.0) for slot in range(1, 5)]
+        faults += [((slot + backups.random()) / 9, "back_up", 0.0) for slot in range(1, 9)]
     return OffloadPlan(
         OffloadLimits(
             uploads=chance.choice((1, 2)),
