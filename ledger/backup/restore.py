@@ -196,7 +196,8 @@ class Restore:
         topics = TopicRepository(self._store, lambda: LEVEL)
         record, version = await topics.get(topic.name)
         infos = (replace(one, offload=self._offloads.get(one.ledger_id)) for one in record.ledgers)
-        await topics.update(replace(record, ledgers=tuple(infos)), version)
+        # The original's pending deletions name freed ledgers, which may be on the bookies here.
+        await topics.update(replace(record, ledgers=tuple(infos), doomed_ledgers=()), version)
 
 
 def _has_offloads(record: TopicRecord) -> bool:

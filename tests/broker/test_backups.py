@@ -217,6 +217,18 @@ async def test_offloaded_ledgers_are_restored_without_the_originals_objects(
     assert await backlog(copy) == PAYLOADS
 
 
+async def test_a_restore_to_the_bookies_drops_the_pending_deletions_of_freed_ledgers(made, target):
+    node = await broker(made, policies=AT_ONCE)
+    log = (await offloaded(await filled(node))).log.managed
+    await backed_up(node)
+    assert log.record.ledgers[-1].ledger_id in log.record.doomed_ledgers
+    await restore(target, made.object_store)
+
+    copy = await target.broker()
+    await (await copy.topic()).maintain()
+    assert all([await copy.broker.ledgers.exists(one.ledger_id) for one in log.record.ledgers])
+
+
 async def test_a_failed_restore_can_be_run_again_and_a_finished_one_cannot(made, target):
     node = await broker(made)
     await filled(node)
