@@ -265,11 +265,7 @@ CATALOG = (
             Change(
                 "ledger/offload/cleaner.py", 'self._add((one, "") for one in ledger_ids)', "pass"
             ),
-            Change(
-                "ledger/offload/cleaner.py",
-                " + [one for of_ledger in uploads.values() for one in of_ledger]",
-                "",
-            ),
+            Change("ledger/offload/survey.py", "found.unneeded += of_ledger", "pass"),
         ),
         sites=1,
         symptom="the object store of .* keeps",
@@ -280,8 +276,8 @@ CATALOG = (
         (
             Change(
                 "ledger/offload/reader.py",
-                "EntryUnknown(self._failed(",
-                "LedgerNotFound(self._failed(",
+                "raise StoreUnavailable(",
+                "raise LedgerNotFound(",
             ),
         ),
         sites=1,

@@ -37,8 +37,10 @@ def _mutant(name: str, defect: str, *changes: tuple[str, str, str], workload: st
     return Mutant(name, defect, tuple(Change(*change) for change in changes), workload)
 
 
-def _offloading(name: str, defect: str, *changes: tuple[str, str, str]) -> Mutant:
-    return replace(_mutant(name, defect, *changes, workload="cluster"), min_seed=FIRST_SEED)
+def _with_store(
+    name: str, defect: str, *changes: tuple[str, str, str], workload: str = "cluster"
+) -> Mutant:
+    return replace(_mutant(name, defect, *changes, workload=workload), min_seed=FIRST_SEED)
 
 
 CATALOG: tuple[Mutant, ...] = (
@@ -2006,7 +2008,7 @@ CATALOG: tuple[Mutant, ...] = (
         ),
         workload="restores",
     ),
-    _offloading(
+    _with_store(
         "offload_not_read_back",
         "O1: an upload is recorded without being read back",
         (
@@ -2015,22 +2017,22 @@ CATALOG: tuple[Mutant, ...] = (
             "if False:",
         ),
     ),
-    _offloading(
+    _with_store(
         "offload_key_reused",
         "O1: all uploads of a ledger have the same key",
         ("ledger/offload/store.py", "return await self._random_name()", 'return "0-1"'),
     ),
-    _offloading(
+    _with_store(
         "offload_before_checkpoint",
         "O1: a topic cannot be loaded while the store is down",
         ("broker/topic/retention/offloader.py", "await host.write_checkpoint()", "pass"),
     ),
-    _offloading(
+    _with_store(
         "offload_freed_without_second_check",
         "O2: the bookies' copy goes although the object was damaged during the delay",
         ("broker/topic/retention/offloader.py", "await steps.verify(info)", "pass"),
     ),
-    _offloading(
+    _with_store(
         "offload_deleted_after_unknown_outcome",
         "O3: an upload is deleted although the write that names it may have been applied",
         (
@@ -2044,7 +2046,7 @@ CATALOG: tuple[Mutant, ...] = (
             "            raise\n",
         ),
     ),
-    _offloading(
+    _with_store(
         "offload_deleted_before_trim",
         "O3: objects are deleted before the write that removes their ledgers is confirmed",
         (
@@ -2055,7 +2057,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                    self._offloading.cleaner.removed([info.ledger_id])\n",
         ),
     ),
-    _offloading(
+    _with_store(
         "offload_sweep_reads_topics_first",
         "O3: the sweep deletes what was uploaded after it read the topics",
         (
@@ -2069,32 +2071,32 @@ CATALOG: tuple[Mutant, ...] = (
             "for topic in topics:",
         ),
     ),
-    _offloading(
+    _with_store(
         "offload_sweep_deletes_running_upload",
         "O3: the sweep does not spare the uploads of a ledger that has no object yet",
         ("ledger/offload/survey.py", "        return []\n", "        return [*uploads]\n"),
     ),
-    _offloading(
+    _with_store(
         "offload_never_swept",
         "O3: late uploads, and those of a broker that died, stay in the store",
         ("ledger/offload/cleaner.py", "not is_chosen() or await self.sweep()", "True"),
     ),
-    _offloading(
+    _with_store(
         "offload_checksum_ignored",
         "O4: the checksum of a block is not checked",
         ("ledger/offload/layout.py", " or crc32c(data) != info.checksum", ""),
     ),
-    _offloading(
+    _with_store(
         "offload_failure_is_a_loss",
         "O4: a failed request is reported as a lost ledger",
         ("ledger/offload/reader.py", "raise StoreUnavailable(", "raise LedgerNotFound("),
     ),
-    _offloading(
+    _with_store(
         "offload_first_absence_is_a_loss",
         "O4: an object that is missing for a moment is reported as lost",
         ("ledger/offload/store.py", "now_s - since_s >= self.limits.missing_object_s", "True"),
     ),
-    _offloading(
+    _with_store(
         "offload_cache_evicts_nothing",
         "O5: the cache exceeds its budget",
         (
@@ -2102,5 +2104,60 @@ CATALOG: tuple[Mutant, ...] = (
             "while (self._values or self._unread) and self.size_bytes > self._max_bytes:",
             "while False:",
         ),
+    ),
+    _with_store(
+        "backup_pauses_no_confirmation",
+        "B1: brokers confirm entries after they have reported the ends of their ledgers",
+        ("ledger/open_writers.py", "self.is_paused = True", "pass"),
+        workload="transactions",
+    ),
+    _with_store(
+        "backup_misses_changed_nodes",
+        "B1: the nodes that changed after they were read are not read again",
+        ("ledger/backup/cut.py", "await self._mirror.read(changed)", "pass"),
+        workload="transactions",
+    ),
+    _with_store(
+        "backup_keeps_no_ledger",
+        "B2: ledgers are deleted while a backup needs them",
+        (
+            "ledger/driver.py",
+            "await self._deferred.add(ledger_id)",
+            "await self._delete(ledger_id)",
+        ),
+    ),
+    _with_store(
+        "backup_reuses_damaged_segment",
+        "B3: what a failed backup has uploaded is reused without a check",
+        ("ledger/backup/copier.py", "await self._is_whole(ledger, one)", "True"),
+    ),
+    _with_store(
+        "backup_summary_deleted_last",
+        "B3: an old backup is still listed when its objects are deleted",
+        (
+            "ledger/backup/repository.py",
+            "(summaries, [key for key in others if not _is_summary(key)])",
+            "([key for key in others if not _is_summary(key)], summaries)",
+        ),
+    ),
+    _with_store(
+        "backup_series_survives_restore",
+        "B4: a restored cluster deletes the backups of its original",
+        ("ledger/backup/runner.py", 'f"{cluster_id}-{end:x}" if end else cluster_id', "cluster_id"),
+        workload="restores",
+    ),
+    _with_store(
+        "backup_restore_not_recorded",
+        "B5: a restored cluster gives the ids and offsets that followed the backup",
+        (
+            "ledger/backup/restore.py",
+            "Restorations(store).note_whole(now_ms)",
+            "read_cluster(store)",
+        ),
+    ),
+    _with_store(
+        "backup_restore_keeps_deletions",
+        "B5: a ledger that is restored to the bookies is deleted, as it was in the original",
+        ("ledger/backup/restore.py", "doomed_ledgers=()", "doomed_ledgers=record.doomed_ledgers"),
     ),
 )

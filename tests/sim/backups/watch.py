@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.sim.broker_process import BrokerProcess
     from tests.sim.cluster_world import ClusterWorld
 
-CUT_PORT = 6652
+CUT_PORT = 6660
 FINISH_S = 60.0
 
 UNDER_FAULTS = "backup with a cut before the heal"

@@ -57,6 +57,8 @@ class OffloadWatch:
         world.audit.on_topic = self._topic_changed
         self._ever_named: set[str] = set()
         self._inherited: set[str] = set()
+        """The objects from before the last restore, which may be unclaimed (O8)."""
+        self._knows_restore = False
         self._is_in_long_outage = False
         self.on_named: Callable[[str], None] | None = None
         """Called once, with the owner, when the next object is recorded."""
@@ -85,7 +87,7 @@ class OffloadWatch:
     def restored(self, *, is_marked: bool) -> None:
         """Note a restore of the metadata. If it is marked, the present objects must all stay."""
         self.service.finish_late()  # a real restore takes longer than they do
-        self._inherited = {*self.service.objects} if is_marked else set()
+        self._inherited, self._knows_restore = {*self.service.objects}, is_marked
 
     # --- the state --------------------------------------------------------------------------
     def _stored(self, path: str, decode: Callable):
@@ -177,7 +179,7 @@ class OffloadWatch:
         marker = self._stored(paths.OBJECT_STORE, decode_object_store)
         if marker and is_deleted and key.endswith(f"/{marker.marker}"):
             self._fail("O4 the marker was deleted")
-        if is_deleted and key in self._inherited:
+        if is_deleted and self._knows_restore and key in self._inherited:
             rule = "B4" if key.startswith("backups/") else "O6"
             self._fail(f"{rule} a restored cluster deleted {key}, which its original may need")
         if key not in self._ever_named:
@@ -268,7 +270,7 @@ class OffloadWatch:
     def _left_over(self, keys: list[str]) -> Iterator[str]:
         if not (marker := self._stored(paths.OBJECT_STORE, decode_object_store)):
             return
-        needed = {*self._named(), f"{marker.folder}/{marker.marker}"}
+        needed = {*self._named(), *self._inherited, f"{marker.folder}/{marker.marker}"}
         for key in filter(self.service.objects.__contains__, keys):
             is_own = key.startswith(marker.folder) and self._is_of_this_generation(key)
             if is_own and key not in needed:
