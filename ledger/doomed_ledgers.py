@@ -8,13 +8,19 @@ outage of the metadata store, the topic's next owner can finish the deletions (M
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
-from ledger.driver import LedgerStore
+from ledger.driver import DELETIONS_AT_ONCE, LedgerStore
 from ledger.topic_record import OwnedTopic
+from magnetar.concurrency.together import for_each
 from magnetar.errors import LedgerNotFound, MetadataError
 from magnetar.ids import LedgerId
 from metadata.topics import TopicRecord
+
+FEW_LEDGERS: Final = 8
+"""Up to so many are deleted one by one, which needs no tasks."""
 
 
 def with_doomed(record: TopicRecord, ledger_ids: Iterable[LedgerId]) -> TopicRecord:
@@ -30,14 +36,19 @@ async def delete_doomed(owned: OwnedTopic, ledgers: LedgerStore) -> bool:
 
     Return False if the metadata store failed and the call must be retried later.
     """
-    for ledger_id in owned.record.doomed_ledgers:
-        if ledger_id in owned.deleted:
-            continue
-        try:
+
+    async def delete(ledger_id: LedgerId) -> None:
+        with suppress(LedgerNotFound):
             await ledgers.delete(ledger_id)
-        except MetadataError:
-            return False
-        except LedgerNotFound:
-            pass
         owned.deleted.add(ledger_id)
+
+    left = [one for one in owned.record.doomed_ledgers if one not in owned.deleted]
+    try:
+        if len(left) > FEW_LEDGERS:
+            await for_each(delete, left, DELETIONS_AT_ONCE)
+        else:
+            for ledger_id in left:
+                await delete(ledger_id)
+    except MetadataError:
+        return False
     return True

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from typing import Final
 
 from ledger.bookie_client import BookieClient
 from ledger.distribution import QuorumCoverage
@@ -24,6 +25,7 @@ from ledger.recovery_attempt import RecoveryAttempt, log_abort
 from ledger.wire import NEGATIVES, ReadLacRequest, ReadRequest, Status, StoredEntry
 from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
+from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyExists,
     ConnectionLoss,
@@ -51,6 +53,9 @@ from metadata.levels import ENTRY_GROUPS, LEVEL, SteadyLevel
 from metadata.restorations import Restorations
 from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
+
+DELETIONS_AT_ONCE: Final = 32
+"""Concurrent deletions share their reads of the backup's lock and of the restorations."""
 
 __all__ = ["LedgerLimits", "LedgerStore", "LedgerWriterHandle", "ReadHandle"]
 
@@ -404,11 +409,15 @@ class LedgerStore:
 
     async def delete_deferred(self) -> None:
         """Delete the ledgers that have waited for a backup, unless one is running."""
-        async for ledger_id in self._deferred.list():
-            if await is_backup_running(self._records.repository.store):
-                return
+
+        async def delete(ledger_id: LedgerId) -> None:
             await self._delete(ledger_id)
             await self._deferred.remove(ledger_id)
+
+        # A backup that begins after this listing needs none of them.
+        waiting = [one async for one in self._deferred.list()]
+        if waiting and not await is_backup_running(self._records.repository.store):
+            await for_each(delete, waiting, DELETIONS_AT_ONCE)
 
     async def _delete(self, ledger_id: LedgerId) -> None:
         if (await self._restorations.read()).may_lack(ledger_id):

@@ -99,6 +99,19 @@ def _progress(part: Any) -> BackupProgress | None:
     return BackupProgress(**values | {"state": BackupState(values["state"])})
 
 
+def _interrupted(record: BackupsRecord) -> BackupsRecord:
+    """Return the record with the result of a backup that has lost the lock, unless it has ended."""
+    if (latest := record.latest) is None or latest.state.has_ended:
+        return record
+    cause = f"broker {latest.broker_id} stopped or lost its session"
+    if latest.state is BackupState.DELETING_OLD:
+        error = f"older backups were not all deleted: {cause}"
+        latest = replace(latest, state=BackupState.COMPLETE, error=error)
+        return BackupsRecord(latest, latest)
+    error = f"{cause}; start the backup again"
+    return replace(record, latest=replace(latest, state=BackupState.FAILED, error=error))
+
+
 async def is_backup_running(store: MetadataStore) -> bool:
     """Return whether a backup may still read what a topic no longer lists (B2).
 
@@ -106,6 +119,12 @@ async def is_backup_running(store: MetadataStore) -> bool:
     not need the ledger.
     """
     return await _value(store, paths.RUNNING_BACKUP) is not None
+
+
+async def running_backup(store: MetadataStore) -> str:
+    """Return the id of the backup for which deletions wait. It is empty if none is running."""
+    value = await _value(store, paths.RUNNING_BACKUP)
+    return "" if value is None else RecordReader("running backup", value).text("backup")
 
 
 async def unfinished_restore(store: MetadataStore) -> str | None:
@@ -128,7 +147,7 @@ class Backups:
         self._store = store
 
     async def read(self) -> BackupsRecord:
-        """Return the record. A backup whose broker has lost its session counts as failed."""
+        """Return the record. A backup whose broker has lost its session counts as ended."""
         record = await self._read()
         if (latest := record.latest) is None or latest.state.has_ended:
             return record
@@ -136,8 +155,7 @@ class Backups:
             return record
         record = await self._read()  # it may have ended meanwhile
         if (now := record.latest) and now.backup_id == latest.backup_id and not now.state.has_ended:
-            error = f"broker {now.broker_id} stopped or lost its session; start the backup again"
-            return replace(record, latest=replace(now, state=BackupState.FAILED, error=error))
+            return _interrupted(record)
         return record
 
     async def write(self, progress: BackupProgress) -> None:
@@ -156,6 +174,7 @@ class Backups:
         old = BackupsRecord() if found is None else decode_backups(found.value)
         if old.latest is not None and old.latest.backup_id != progress.backup_id:
             await self.confirm_lock(progress.backup_id)
+            old = _interrupted(old)
         complete = progress if progress.state is BackupState.COMPLETE else old.complete
         value = encode_backups(BackupsRecord(progress, complete))
         if found is None:

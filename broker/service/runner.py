@@ -88,6 +88,7 @@ class BrokerRunner:
         self.spawn(parts.tenant_usage.run(), "tenant usage")
         self.spawn(parts.history.run(), "history")
         self.spawn(parts.ledger_census.run(), "ledger census")
+        self.spawn(parts.backups.run_reads(), "backup status")
 
     def spawn(self, work: Coroutine[object, object, None], name: str) -> None:
         """Run `work` in a task that is cancelled when the broker stops."""

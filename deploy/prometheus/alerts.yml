@@ -167,6 +167,22 @@ groups:
           summary: "Broker {{ $labels.instance }} needs more than a second to store some messages"
           page: docs/operating/troubleshooting.md#publishing-is-slow
 
+      - alert: MagnetarBackupFailed
+        expr: max by (job) (magnetar_broker_backup_failed) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last backup has failed, lacks ledgers, or could not delete older ones"
+          page: docs/operating/troubleshooting.md#a-backup-fails
+
+      - alert: MagnetarBackupOld
+        expr: time() - (max by (job) (magnetar_broker_backup_moment_timestamp_seconds) != 0) > 2 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The last complete backup is {{ $value | humanizeDuration }} old"
+          page: docs/operating/troubleshooting.md#a-backup-fails
+
       - alert: MagnetarDiskSlow
         expr: histogram_quantile(0.99, rate(magnetar_bookie_fsync_seconds_bucket[5m])) > 0.5
         for: 10m

@@ -26,7 +26,7 @@ from magnetar.errors import (
     NotSupported,
 )
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.object_store import ObjectNotFound
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.ledgers import LedgerState
 from metadata.topics import LedgerInfo, TopicRecord
 
@@ -99,7 +99,13 @@ class Copier:
             target = self._repository.segment(self._series, ledger.ledger_id, name)
             builder = ObjectBuilder(ledger.ledger_id, ledger.topic, first, self._block_bytes)
             size_bytes = wanted.info.size_bytes if wanted.info else 0
-            index = await target.upload(builder, self._counted(read(first)), self._pace, size_bytes)
+            entries = self._counted(read(first))
+            try:
+                index = await target.upload(builder, entries, self._pace, size_bytes)
+            except ObjectDamaged:  # or each retry would leave another copy
+                with suppress(ObjectStoreError):
+                    await self._repository.delete(target.key)
+                raise
             segments.append(Segment(name, index.object_bytes))
         return replace(ledger, segments=tuple(segments))
 
@@ -152,6 +158,8 @@ class Copier:
             for one in index.blocks[index.block_of(first) :]:
                 block = await source.read_block(one)
                 yield block.read(max(first, one.first_entry), one.entries, one.size_bytes)
+        except ObjectDamaged as error:
+            raise EntryDamaged(str(error)) from error
         except ObjectNotFound as error:
             if await self._offload.is_lost(source.key):
                 raise LedgerNotFound(f"its object {source.key} is missing") from error

@@ -34,7 +34,13 @@ REQUEST_TIMEOUT_S: Final = 10.0
 MAX_ROUNDS: Final = 10
 FEW_CHANGES: Final = 50
 """A round with so few changed nodes is followed by the pause."""
+MAX_PAUSES: Final = 5
+"""How often one backup may delay the publishers."""
 _BROKERS_CHANGED: Final = "a broker joined or left the cluster"
+
+
+class TooManyPauses(ConnectionFailed):
+    """The cut has failed in each of its pauses, and must not be repeated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +87,7 @@ class Cutter:
         self._cancel_watch = directory.on_change(self._brokers_changed)
 
     async def cut(self) -> Cut:
-        """Make one attempt. After a MagnetarError, the call can be repeated."""
+        """Make one attempt. After a MagnetarError but TooManyPauses, it can be repeated."""
         if not (self._is_tracked and await self._has_same_brokers()):
             await self._begin()
         for _ in range(MAX_ROUNDS):
@@ -91,7 +97,14 @@ class Cutter:
                 break
         if not self._is_tracked:
             raise CutLost(_BROKERS_CHANGED)
-        return await self._paused()
+        try:
+            return await self._paused()
+        except MagnetarError as error:
+            if self._attempt < MAX_PAUSES:
+                raise
+            raise TooManyPauses(
+                f"it has paused the brokers {MAX_PAUSES} times in vain; the last time, {error}"
+            ) from error
 
     async def end(self) -> None:
         """Tell the brokers to stop tracking."""
@@ -180,6 +193,7 @@ class Cutter:
         """Find a topic's closed ledgers, and close a dead owner's, to shorten the pause."""
         if not (ledger_ids := self._note_open(path)):
             return
+        await yield_to_loop()
         owner = self._mirror.topics[path].owner
         is_owned = owner is not None and owner.incarnation in _incarnations(self._brokers)
         for ledger_id in ledger_ids:

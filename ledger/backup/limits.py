@@ -27,7 +27,7 @@ class BackupLimits:
         0.1,
         MAX_PAUSE_S,
         "Maximum time for which a backup delays acknowledgements, to fix its moment. If that takes"
-        " longer, it tries again.",
+        " longer, it tries again, up to five times in all.",
     )
     retry_s: float = setting(
         300.0,

@@ -9,6 +9,7 @@ from typing import Final
 
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidArgument, InvalidFrame, NotFound
+from magnetar.runtime.clock import yield_to_loop
 from metadata import paths
 from metadata.ledger_pages import decode_page
 from metadata.store import MetadataStore, child_names
@@ -43,6 +44,7 @@ class Mirror:
         await for_each(self._read, changed, AT_ONCE)
 
     async def _read(self, path: str) -> None:
+        await yield_to_loop()  # a standalone's store responds without waiting
         try:
             value = (await self._store.get(path)).value
         except NotFound:

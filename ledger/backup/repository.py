@@ -162,8 +162,13 @@ class BackupRepository:
         for keys in (summaries, [key for key in others if not _is_summary(key)]):
             for start in range(0, len(keys), AT_ONCE):
                 await confirm_lock()
-                await for_each(self._delete, keys[start : start + AT_ONCE], AT_ONCE)
+                await for_each(self.delete, keys[start : start + AT_ONCE], AT_ONCE)
         return len(summaries)
+
+    async def delete(self, key: str) -> None:
+        """Delete an object that no backup needs."""
+        async with within(self._timeout_s, self.objects):
+            await self.objects.delete(key)
 
     async def _write_checked(self, key: str, content: bytes) -> tuple[int, str]:
         async with within(self._timeout_s * (1 + len(content) // READ_BYTES), self.objects):
@@ -184,10 +189,6 @@ class BackupRepository:
     async def _get(self, key: str, offset: int, length: int) -> bytes:
         async with within(self._timeout_s, self.objects):
             return await self.objects.get(key, offset, length)
-
-    async def _delete(self, key: str) -> None:
-        async with within(self._timeout_s, self.objects):
-            await self.objects.delete(key)
 
     async def _list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         listing = self.objects.list(folder)

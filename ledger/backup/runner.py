@@ -13,7 +13,7 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from ledger.backup.copier import LOST, Copier, Wanted, ledgers_of
-from ledger.backup.cut import Cut, Cutter, SendCut
+from ledger.backup.cut import Cut, Cutter, SendCut, TooManyPauses
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import topics_in
@@ -34,7 +34,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.object_store import ObjectStore, ObjectStoreError
-from metadata.backups import BackupProgress, Backups, BackupState
+from metadata.backups import BackupProgress, Backups, BackupsRecord, BackupState
 from metadata.brokers import BrokerDirectory
 from metadata.cluster import read_cluster
 from metadata.levels import BACKUPS, LEVEL
@@ -43,9 +43,9 @@ from metadata.store import MetadataStore
 
 PROGRESS_INTERVAL_S: Final = 0.5
 DEFERRED_INTERVAL_S: Final = 60.0
+READ_INTERVAL_S: Final = 10.0
 MAX_DELAY_FACTOR: Final = 16
-LOST_ATTEMPTS: Final = 2
-_PERMANENT: Final = (AlreadyClosed, InvalidArgument, NotSupported, SessionExpired)
+_PERMANENT: Final = (AlreadyClosed, InvalidArgument, NotSupported, SessionExpired, TooManyPauses)
 
 _Result = TypeVar("_Result")
 _log = logging.getLogger(__name__)
@@ -77,6 +77,9 @@ class BackupRunner:
         self.records = Backups(context.metadata)
         self.tasks: list[asyncio.Task[None]] = []
         """The tasks to cancel when the broker stops."""
+        self.has_store = context.objects is not None
+        self.last_record = BackupsRecord()
+        """What `run_reads` has last read, for metrics."""
 
     def repository(self) -> BackupRepository:
         """Return the backups in this broker's store. Raises NotSupported if it has no store."""
@@ -120,6 +123,13 @@ class BackupRunner:
         if (error := job.started.result()) is not None:
             raise error
         return job.progress
+
+    async def run_reads(self) -> None:
+        """Keep `last_record` current, until cancelled."""
+        while True:
+            with suppress(MagnetarError):
+                self.last_record = await self.records.read()
+            await self._context.clock.sleep(READ_INTERVAL_S)
 
     async def run_deferred(self, is_chosen: Callable[[], bool]) -> None:
         """Delete the ledgers that waited for a backup whose broker has stopped, until cancelled."""
@@ -316,12 +326,13 @@ class _Job:
         copied: list[BackedUpLedger] = []
 
         async def copy_or_give_up(one: Wanted) -> BackedUpLedger:
-            for _ in range(LOST_ATTEMPTS):
-                try:
-                    return await copier.copy(one)
-                except LOST as error:
-                    lost = str(error)
-                await context.clock.sleep(context.limits.retry_delay_s)
+            with suppress(*LOST):
+                return await copier.copy(one)
+            await context.clock.sleep(context.limits.retry_delay_s)
+            try:
+                return await copier.copy(one)
+            except LOST as error:
+                lost = str(error)
             await self._confirm_lock()  # without it, the ledger may just have been deleted
             return BackedUpLedger(one.ledger_id, one.topic, lost=lost)
 
@@ -343,7 +354,9 @@ class _Job:
         async def delete() -> int:
             listing = await self._repository.list(self._series)
             if listing.unreadable:
-                raise InvalidArgument(listing.unreadable[0])
+                raise InvalidArgument(
+                    f"cannot read {listing.unreadable[0]}; delete that object to give up its backup"
+                )
             if newest not in listing.backups:
                 raise ObjectStoreError("the store does not list the new backup")
             kept = {newest, *listing.backups[-self._keep :]}

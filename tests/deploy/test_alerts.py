@@ -19,6 +19,7 @@ DEVICES = 'magnetar_backlog_messages{namespace="a/b",kind="mqtt_session"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
 OFFLOAD = "magnetar_broker_offload_%s_topics"
 DROPS = {"ReplicationDropsMessages"}
+BACKUP = "magnetar_broker_backup_%s"
 
 
 def cluster(brokers=(ALWAYS,) * 2, bookies=(ALWAYS,) * 3):
@@ -39,6 +40,12 @@ SITUATIONS = {
     "a bookie is gone": (
         cluster(bookies=[ALWAYS, ALWAYS, GONE]),
         {"ProcessMissing", "TooFewBookies"},
+    ),
+    "no backups": (cluster() | {BACKUP % "moment_timestamp_seconds": "0x60"}, set()),
+    "a recent backup": (cluster() | {BACKUP % "moment_timestamp_seconds": "1x60"}, set()),
+    "backups fail": (
+        cluster() | {BACKUP % "moment_timestamp_seconds": "-200000x60", BACKUP % "failed": "1x60"},
+        {"BackupFailed", "BackupOld"},
     ),
     "a broker has a new address": (cluster([ALWAYS, GONE, "_x37 1x23"]), set()),
     "a topic with old drops arrives": (

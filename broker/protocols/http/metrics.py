@@ -20,6 +20,7 @@ from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
 from broker.service.broker import Broker
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from metadata.backups import BackupsRecord
 from serverlib.metric_table import MetricTable, Value
 
 BROKER_METRICS: Final = MetricTable(
@@ -136,6 +137,13 @@ BROKER_METRICS: Final = MetricTable(
             "uncompacted_bytes": "Bytes that compacted topics have stored since their compaction.",
         },
         "Offloading": OFFLOAD_METRICS,
+        "Backups": {
+            "backup_moment_timestamp_seconds": "The time that the cluster's last complete backup"
+            " stands for, or 0 if it has made none.",
+            "backup_running": "1 while any broker makes a backup. Deletions wait meanwhile.",
+            "backup_failed": "1 if the last backup has failed, lacks ledgers, or could not delete"
+            " older ones.",
+        },
         "Transactions": {
             "transactions_committed_total": "Transactions that this broker has committed.",
             "transactions_aborted_total": "Transactions aborted, for any reason.",
@@ -186,6 +194,7 @@ class BrokerMetrics(Collector):
             **_of_topics(topics),
             **_of_compactions(topics),
             **offload_values(broker.parts.offloading, topics, [one for _, one in unloaded]),
+            **_of_backups(broker.parts.backups.last_record),
             **_of_mqtt(broker, topics),
             **_of_queues(broker, subscriptions),
             **_of_subscriptions(subscriptions),
@@ -290,6 +299,15 @@ def _of_compactions(topics: list[Topic]) -> dict[str, Value]:
         "compaction_failing_topics": sum(bool(one.last_error) for one in states),
         "compacted_bytes": sum(one.storage_bytes for one in states),
         "uncompacted_bytes": sum(one.uncompacted_bytes for one in states),
+    }
+
+
+def _of_backups(record: BackupsRecord) -> dict[str, Value]:
+    latest, complete = record.latest, record.complete
+    return {
+        "backup_moment_timestamp_seconds": 0 if complete is None else complete.moment_ms / 1000,
+        "backup_running": latest is not None and not latest.state.has_ended,
+        "backup_failed": latest is not None and latest.state.has_ended and bool(latest.error),
     }
 
 

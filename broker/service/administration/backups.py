@@ -20,6 +20,7 @@ class BackupAdministration:
         self._access = broker.access
         self._runner = broker.parts.backups
         self._participant = broker.parts.cut_participant
+        self.has_store = self._runner.has_store
 
     async def start(self, *, full: bool = False, keep: int = 0) -> BackupRun:
         """Start a backup at this broker. Raises NotSupported or ResourceInUse."""

@@ -13,6 +13,7 @@ from broker.service.administration.listing import check_page, page_of, split_nam
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
 from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound, TopicNotFound
 from magnetar.topic import TopicName
+from metadata.backups import running_backup
 from metadata.brokers import BrokerDirectory
 from metadata.deletion_marks import DeletionMarks
 from metadata.partitioned_topics import PartitionedTopicRecord
@@ -46,6 +47,10 @@ class AdministeredCatalog:
         Raises TopicNotFound.
         """
         return await self._catalog.partitions_of(name)
+
+    async def running_backup(self) -> str:
+        """Return the id of the backup for which deletions wait, if there is one."""
+        return await running_backup(self._store)
 
     async def is_resized(self, name: TopicName) -> bool:
         return await self._catalog.is_resized(name)

@@ -19,6 +19,7 @@ from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.broker import Broker
 from broker.service.doctor import (
+    backup_rules,
     device_rules,
     group_rules,
     offload_rules,
@@ -100,6 +101,7 @@ class Diagnosis:
             [x for x in refusals if not tenant_rules.explains(found, x)]
         )
         if not topic:
+            found += await self._of_backups()
             suspects = _whole_topics(one for report in reports for one in report.topics)
             if any(one.groups for one in suspects):
                 suspects = [*await self._groups.with_members(suspects)]
@@ -142,6 +144,16 @@ class Diagnosis:
         )
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
+
+    async def _of_backups(self) -> list[Finding]:
+        if not await self._broker.access.allows(require_principal(), "backups.list", Resource()):
+            return []
+        try:
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
+                record = await self._broker.parts.backups.records.read()
+        except (TimeoutError, MagnetarError) as error:
+            return [not_checked("the backups", str(error) or "timeout", NOTE)]
+        return [*backup_rules.of_backups(record, self._broker.clock.wall_ms())]
 
     async def _gaps(self, is_wanted: bool) -> list[Finding]:
         return gaps_in(await self._cluster.usage()) if is_wanted else []

@@ -247,14 +247,15 @@ class RoutedTopics:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.why_space(name), lambda name: SpaceReport(name)
         )
-        base = TopicName.parse(topic).full
+        base, backup_id = TopicName.parse(topic).full, await self._catalog.running_backup()
         if found[0].topic == base:
-            return found[0]
+            return replace(found[0], running_backup=backup_id)
         return SpaceReport(
             base,
             sum(one.storage_bytes for one in found),
             partitions=tuple(found),
             store_only_bytes=sum(one.store_only_bytes for one in found),
+            running_backup=backup_id,
         )
 
 

@@ -5,6 +5,7 @@ statistics.
 
 - `findings`: the kinds of findings, and their order
 - `server_rules`: brokers, bookies, ledgers and peer clusters
+- `backup_rules`: backups that fail, or that hold up deletions
 - `refusal_rules`: clients that keep being refused
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed

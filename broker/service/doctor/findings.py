@@ -79,6 +79,8 @@ class Code(StrEnum):
     LEDGERS_UNDER_REPLICATED = auto()
     LEDGERS_UNCLAIMED = auto()
     OBJECTS_NOT_TAKEN_OVER = auto()
+    BACKUP_FAILED = auto()
+    BACKUP_SLOW = auto()
     BROKER_DRAINING = auto()
     NOT_CHECKED = auto()
     PARTITIONS_DRAINING = auto()

@@ -752,6 +752,8 @@ class SpaceReport:
         ledgers: The topic's ledgers. Empty for a partitioned topic.
         partitions: The report for each partition.
         store_only_bytes: The part of `storage_bytes` that only the object store has.
+        running_backup: The id of a running backup, or "". Until it ends, ledgers that have left the
+            topic still take space. It is not set in `partitions`.
     """
 
     topic: str
@@ -759,6 +761,7 @@ class SpaceReport:
     ledgers: tuple[LedgerSpace, ...] = ()
     partitions: tuple[SpaceReport, ...] = ()
     store_only_bytes: int = 0
+    running_backup: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import stat
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import suppress
@@ -34,6 +35,9 @@ class FolderStore:
     """Keeps each object in a file below `root`. The root must exist.
 
     A listing does not enter symbolic links, so a sweep cannot leave the folder.
+
+    Other users cannot read what it creates, and the group gets the permissions that it has on the
+    root, whatever the umask is.
     """
 
     def __init__(self, root: Path) -> None:
@@ -154,10 +158,14 @@ class _NewFile:
                     return
                 _check_root(self._root)
                 with suppress(FileNotFoundError):  # a delete has removed a folder that was empty
+                    mode = self._root.stat().st_mode & (stat.S_ISGID | stat.S_IRWXG) | stat.S_IRWXU
                     for folder in reversed(_folders_of(self._root, self._path)):
-                        folder.mkdir(exist_ok=True)
+                        with suppress(FileExistsError):
+                            folder.mkdir(mode)
+                            _set_mode(folder, mode)
                     self._unfinished.unlink(missing_ok=True)
                     self._file = self._unfinished.open("xb")
+                    _set_mode(self._unfinished, mode & 0o660)
                     return
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
 
@@ -194,6 +202,11 @@ class _NewFile:
 
 def _start_thread(work: Callable[[], None]) -> None:
     threading.Thread(target=work, name="folder-store", daemon=True).start()
+
+
+def _set_mode(path: Path, mode: int) -> None:
+    with suppress(OSError):  # some network file systems have no modes
+        path.chmod(mode)
 
 
 def _check_root(root: Path) -> None:

@@ -5160,11 +5160,14 @@ class SpaceReport(_message.Message):
     LEDGERS_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     STORE_ONLY_BYTES_FIELD_NUMBER: _builtins.int
+    RUNNING_BACKUP_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     storage_bytes: _builtins.int
     """The size of one copy."""
     store_only_bytes: _builtins.int
     """The part of storage_bytes that the bookies no longer have."""
+    running_backup: _builtins.str
+    """The id of a backup for which all deletions wait."""
     @_builtins.property
     def ledgers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerSpace]: ...
     @_builtins.property
@@ -5177,10 +5180,11 @@ class SpaceReport(_message.Message):
         ledgers: _abc.Iterable[Global___LedgerSpace] | None = ...,
         partitions: _abc.Iterable[Global___SpaceReport] | None = ...,
         store_only_bytes: _builtins.int = ...,
+        running_backup: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ledgers", b"ledgers", "partitions", b"partitions", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ledgers", b"ledgers", "partitions", b"partitions", "running_backup", b"running_backup", "storage_bytes", b"storage_bytes", "store_only_bytes", b"store_only_bytes", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

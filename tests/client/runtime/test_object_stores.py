@@ -327,3 +327,14 @@ def test_a_process_exits_while_its_folder_hangs(tmp_path):
         asyncio.run(main())
     """
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("root", "folders", "files"), [(0o777, 0o770, 0o660), (0o2750, 0o2750, 0o640)]
+)
+async def test_only_the_group_shares_the_files_of_a_folder(tmp_path, root, folders, files):
+    tmp_path.chmod(root)
+    await put_bytes(FolderStore(tmp_path), "a/b/c", b"secret")
+
+    modes = [(tmp_path / key).stat().st_mode & 0o7777 for key in ("a", "a/b", "a/b/c")]
+    assert modes == [folders, folders, files]

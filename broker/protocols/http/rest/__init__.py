@@ -16,6 +16,7 @@ Modules, in reading order:
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
 - `offloading`: the routes that offload a topic, and the check of a store that a policy names
+- `backups`: the routes that start, show and cancel backups
 - `groups`: the routes of Kafka's groups
 - `open_transactions`: the routes that list and abort the transactions of all protocols
 - `messaging`: the routes that publish and consume, which call `broker.service.gateway` instead

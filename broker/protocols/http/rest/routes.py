@@ -8,6 +8,7 @@ from broker.protocols.http.rest import (
     access,
     acls,
     backlogs,
+    backups,
     clusters,
     connections,
     dead_letters,
@@ -51,5 +52,6 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Connections": connections.ROUTES,
     "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": processes.ROUTES,
+    "Backups": backups.ROUTES,
 }
 """The routes by their heading in the documentation. If two routes match, the first one wins."""

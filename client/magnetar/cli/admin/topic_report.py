@@ -287,6 +287,8 @@ def report_space(report: SpaceReport) -> None:
             ),
             "no ledgers",
         )
+    if report.running_backup:
+        line(f"Backup {report.running_backup} is running, so deleted ledgers still take space.")
 
 
 def _tier(ledger: LedgerSpace) -> str:

@@ -102,6 +102,7 @@ async def _servers(call: Call) -> Values:
         ledgers = -1 if servers.ledgers is None else servers.ledgers.by_bookie[name]
         bookies.append(BookieRow(name, state, running, ledgers))
     offloading, shows_store = call.broker.parts.offloading, await call.may("cluster.state")
+    backups = call.administration.backups
     by_state = {"name": lambda one: one.name, "state": lambda one: one.state}
     return {
         "brokers": Listing("brokers", brokers, call.query, by_state),
@@ -110,6 +111,8 @@ async def _servers(call: Call) -> Values:
         ),
         "ledgers": servers.ledgers,
         "store": offloading.store.objects.location if offloading and shows_store else "",
+        "backups": await backups.status() if await call.may("backups.list") else None,
+        "can_back_up": backups.has_store,
     }
 
 
@@ -172,6 +175,16 @@ async def _resume(call: Call) -> Done:
     return Done(url("servers"), f"{name} takes topics again.")
 
 
+async def _start_backup(call: Call) -> Done:
+    run = await call.administration.backups.start()
+    return Done(url("servers"), f"Backup {run.backup_id} has begun.")
+
+
+async def _cancel_backup(call: Call) -> Done:
+    run = await call.administration.backups.cancel(call.text("id"))
+    return Done(url("servers"), f"Backup {run.backup_id} is being cancelled.")
+
+
 PAGES: Final = (
     Page("", "cluster.diagnose", _overview),
     Page("servers", "cluster.get", _servers),
@@ -180,4 +193,6 @@ PAGES: Final = (
 ACTIONS: Final = (
     Action("drain-broker", "brokers.drain", _drain, ask=_ask_to_drain),
     Action("resume-broker", "brokers.drain", _resume),
+    Action("start-backup", "backups.start", _start_backup),
+    Action("cancel-backup", "backups.cancel", _cancel_backup),
 )

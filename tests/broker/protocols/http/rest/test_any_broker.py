@@ -11,6 +11,7 @@ from magnetar import Client
 from magnetar.dead_letter import REDRIVE
 from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import Rest
+from tests.memory_objects import MemoryObjects
 
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 ABSENT = ("group", "clientId", "mqttTopic", "subject", "connection")
@@ -37,8 +38,8 @@ def without_rates(value: Any) -> Any:
 async def test_two_brokers_give_the_same_responses() -> None:
     async with (
         machine() as made,
-        made.broker("b1") as one,
-        made.broker("b2") as other,
+        made.broker("b1", object_store=(objects := MemoryObjects())) as one,
+        made.broker("b2", object_store=objects) as other,
         Client(f"magnetar://{one.address}") as client,
         aiohttp.ClientSession() as http,
     ):

@@ -1,0 +1,129 @@
+"""Routes for backups. Pulsar has no equivalent."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from http import HTTPStatus
+from typing import Final
+
+from broker.protocols.http.rest.models import Count, Model
+from broker.protocols.http.rest.route import Call, Route
+
+
+class BackupOptions(Model):
+    """`full` shares nothing with earlier backups. After a success, the newest `keep` remain."""
+
+    full: bool = False
+    keep: Count = 0
+
+
+class BackupChoice(Model):
+    """Selects a backup. Without an id, it is the one that is running."""
+
+    backup_id: str = ""
+
+
+class BackupRun(Model):
+    """The progress or the result of a backup. It stands for the time `momentMs`."""
+
+    backup_id: str
+    broker_id: str
+    location: str
+    started_ms: int
+    state: str
+    moment_ms: int
+    paused_ms: int
+    ended_ms: int
+    topics: int
+    ledgers: int
+    copied_ledgers: int
+    lost_ledgers: int
+    size_bytes: int
+    uploaded_bytes: int
+    deleted_backups: int
+    error: str
+
+
+class BackupStatus(Model):
+    """The backup that was started last, and the last complete one."""
+
+    latest: BackupRun | None
+    complete: BackupRun | None
+
+
+class StoredBackup(Model):
+    """A complete backup in the store."""
+
+    backup_id: str
+    series: str
+    moment_ms: int
+    topics: int
+    ledgers: int
+    lost_ledgers: int
+    size_bytes: int
+    uploaded_bytes: int
+
+
+class BackupList(Model):
+    """The cluster's backups, oldest first, and why any others cannot be read."""
+
+    location: str
+    backups: list[StoredBackup]
+    unreadable: list[str]
+
+
+async def _list(call: Call) -> BackupList:
+    return BackupList(**asdict(await call.administration.backups.list()))
+
+
+async def _start(call: Call) -> BackupRun:
+    options = call.body or BackupOptions()
+    run = await call.administration.backups.start(full=options.full, keep=options.keep)
+    return BackupRun(**asdict(run))
+
+
+async def _status(call: Call) -> BackupStatus:
+    return BackupStatus(**asdict(await call.administration.backups.status()))
+
+
+async def _cancel(call: Call) -> BackupRun:
+    return BackupRun(**asdict(await call.administration.backups.cancel(call.query.backup_id)))
+
+
+ROUTES: Final = (
+    Route(
+        "GET",
+        "/admin/v2/backups",
+        "backups.list",
+        "List the cluster's backups in the store",
+        _list,
+        response=BackupList,
+    ),
+    Route(
+        "POST",
+        "/admin/v2/backups",
+        "backups.start",
+        "Start a backup",
+        _start,
+        response=BackupRun,
+        body=BackupOptions | None,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/backups/status",
+        "backups.list",
+        "Get the progress or the result of the last backup",
+        _status,
+        response=BackupStatus,
+    ),
+    Route(
+        "POST",
+        "/admin/v2/backups/cancel",
+        "backups.cancel",
+        "Ask the running backup to stop",
+        _cancel,
+        response=BackupRun,
+        query=BackupChoice,
+    ),
+)

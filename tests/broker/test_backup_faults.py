@@ -1,0 +1,161 @@
+"""A backup whose store, brokers or ledgers fail changes no other backup, and can be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from ledger.backup.cut import MAX_PAUSES
+from ledger.backup.participant import CutStep
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.object_store import ObjectStoreError
+from metadata import paths
+from metadata.backups import BackupState
+from metadata.embedded.store import EmbeddedSession
+from metadata.topics import TopicRepository
+from tests.broker.backing_up import backed_up, broker, ended, restore
+from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
+from tests.broker.test_backups import backlog, made, segments, target
+from tests.broker.world import TOPIC, Publisher, until, world
+from tests.memory_objects import flipped
+
+__all__ = ["made", "target"]
+
+
+def full(key, content):
+    raise ObjectStoreError("no space is left")
+
+
+@pytest.mark.parametrize(
+    "fault", [full, lambda key, content: flipped(content)], ids=["full", "bad"]
+)
+async def test_a_failed_backup_deletes_nothing_and_the_next_continues_it(made, target, fault):
+    node = await broker(made, retry_s=0.005, uploads=1)
+    store = made.object_store
+    old = await backed_up(node)
+    await filled(node)
+    store.on_put = lambda key, data: fault(key, data) if len(segments(store)) >= 2 else data
+
+    failed = await backed_up(node, keep=1)
+    assert failed.state is BackupState.FAILED and len(segments(store)) == 2
+    listing = await node.broker.parts.backups.repository().list()
+    assert [one.backup_id for one in listing.backups] == [old.backup_id]
+
+    copied, store.on_put = segments(store), lambda key, data: data
+    assert (await backed_up(node, keep=1)).deleted_backups == 1
+    assert copied < segments(store)
+    await restore(target, store)
+    assert await backlog(await target.broker()) == PAYLOADS
+
+
+async def test_deleting_old_backups_breaks_no_kept_one(made):
+    node = await broker(made)
+    topic, publisher = await filled(node), await Publisher.open(node, "q")
+    payloads, kept = [*PAYLOADS], {}
+    for number, step in enumerate(["", "", "full", "truncate", ""]):
+        if step == "truncate":
+            await topic.truncate()
+            payloads = []
+        payloads.append(b"%d" % number)
+        await publisher.publish(payloads[-1])
+        result = await backed_up(node, full=step == "full", keep=2)
+        kept = dict([*kept.items()][-1:]) | {result.backup_id: [*payloads]}
+        assert (result.deleted_backups, result.error) == (number >= 2, "")
+        async with world() as other:
+            oldest = next(iter(kept))
+            await restore(other, made.object_store, oldest)
+            assert await backlog(await other.broker()) == kept[oldest]
+
+
+async def test_a_backup_stays_complete_if_its_broker_dies_while_it_deletes(made, monkeypatch):
+    monkeypatch.setattr("ledger.backup.runner.PROGRESS_INTERVAL_S", 0.001)
+    node, other = await broker(made), await broker(made, "b2")
+    await backed_up(node)
+    made.object_store.delete = lambda key: asyncio.Event().wait()
+    begun = await node.broker.parts.backups.start(keep=1)
+    records = other.broker.parts.backups.records
+    async with asyncio.timeout(30):
+        while (await records.read()).latest.state is not BackupState.DELETING_OLD:
+            await asyncio.sleep(0.001)
+    await made.kill(node)
+
+    result = await ended(other)
+    assert result.state is BackupState.COMPLETE and "not all deleted" in result.error
+    made.object_store.down = True
+    await backed_up(other)
+    assert (await records.read()).complete.backup_id == begun.backup_id
+
+
+async def test_a_cut_that_keeps_failing_pauses_only_a_few_times(made):
+    node = await broker(made)
+    participant, steps = node.broker.parts.cut_participant, []
+    handle = participant.handle
+
+    async def failing(request):
+        steps.append(request.step)
+        response = await handle(request)
+        if request.step is CutStep.PAUSE:
+            raise ConnectionFailed("it is slow")
+        return response
+
+    participant.handle = failing
+    result = await backed_up(node)
+    assert result.state is BackupState.FAILED and "it is slow" in result.error
+    assert steps.count(CutStep.PAUSE) == MAX_PAUSES
+    await (await Publisher.open(node)).publish(b"not paused")
+
+
+async def test_a_damaged_offloaded_ledger_does_not_prevent_backups(made):
+    node = await broker(made, policies=AT_ONCE, retry_s=0.005)
+    await offloaded(await filled(node))
+    store = made.object_store
+    store.objects[store.ledgers[0]] = flipped(store.objects[store.ledgers[0]], 100)
+
+    result = await backed_up(node)
+    assert (result.state, result.lost_ledgers) == (BackupState.COMPLETE, 1)
+    assert TOPIC in result.error and "wrong bytes" in result.error
+
+
+async def test_a_large_deletion_reads_the_lock_concurrently(made, monkeypatch):
+    """ZooKeeper's client makes one request of concurrent reads."""
+    node = await broker(made)
+    topic, publisher = await node.topic(), await Publisher.open(node)
+    for _ in range(20):
+        await publisher.publish(b"x")
+        await topic.log.managed.roll()
+    get, reading, rounds = EmbeddedSession.get, [], []
+
+    async def slow(self, path):
+        if path == paths.RUNNING_BACKUP:
+            rounds.append(not reading)
+            reading.append(path)
+            await asyncio.sleep(0)
+            reading.pop()
+        return await get(self, path)
+
+    monkeypatch.setattr(EmbeddedSession, "get", slow)
+    await topic.truncate()
+    await until(lambda: len(rounds) >= 19)
+    assert sum(rounds) <= 2
+
+
+async def test_reading_many_topics_does_not_block_the_event_loop(made, monkeypatch):
+    node = await broker(made)
+    record, _ = await TopicRepository(node.session).get((await node.topic()).name)
+    for number in range(300):
+        await TopicRepository(node.session).create(replace(record, name=f"{TOPIC}{number}"))
+    get, reads, most = EmbeddedSession.get, [], 0
+
+    async def counted(self, path):
+        reads.append(path)
+        return await get(self, path)
+
+    monkeypatch.setattr(EmbeddedSession, "get", counted)
+    await node.broker.parts.backups.start()
+    while node.broker.parts.backups.tasks:
+        reads.clear()
+        await asyncio.sleep(0)
+        most = max(most, len(reads))
+    assert (await ended(node)).topics == 301 and most < 150
