@@ -204,11 +204,7 @@ class BrokerNode:
         MetadataError.
         """
         cluster = await read_cluster(self._store)
-        if (backup_id := await unfinished_restore(self._store)) is not None:
-            raise ResourceInUse(
-                f"the restore of backup {backup_id} is unfinished; wait for `magnetar restore`, or"
-                " run it again"
-            )
+        await self._require_no_restore()
         self.keys.update(cluster)
         self._access = access_control(
             self.settings.access, self._store, self.keys, self.settings.broker_id, self._clock
@@ -306,6 +302,7 @@ class BrokerNode:
             ),
             resume_deletion,
         )
+        await self._require_no_restore()  # one that began before this broker registered
         self.broker.start_monitoring()
         self.broker.spawn(
             self._health.watch_links(
@@ -315,6 +312,13 @@ class BrokerNode:
             ),
             "bookie links",
         )
+
+    async def _require_no_restore(self) -> None:
+        if (backup_id := await unfinished_restore(self._store)) is not None:
+            raise ResourceInUse(
+                f"the restore of backup {backup_id} is unfinished; wait for `magnetar restore`, or"
+                " run it again"
+            )
 
     def _more_addresses(self) -> dict[str, Address]:
         found = {name: self._announced(name) for name in self._listening if name != GRPC}

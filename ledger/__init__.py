@@ -46,6 +46,7 @@ The logs of a topic:
 - ``retained_store``: stores the retained MQTT messages
 - ``spill_store``: stores what does not fit into the memory of a temporary queue
 - ``run_writer``: writes a ledger of sorted delayed, compacted, retained or spilled messages
+- ``whole_writer``: writes a ledger from a backup
 - ``offloaded_ledgers``: moves closed ledgers to an object store
 - ``moved_ledgers``: finds the objects that a restored or outdated record does not name
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic

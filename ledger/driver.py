@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterable, Callable, Sequence
 from typing import Final
 
 from ledger.bookie_client import BookieClient
@@ -22,6 +22,7 @@ from ledger.placement import Placement
 from ledger.quorum import Quorums
 from ledger.range_reader import RangeReader
 from ledger.recovery_attempt import RecoveryAttempt, log_abort
+from ledger.whole_writer import WholeWriter
 from ledger.wire import NEGATIVES, ReadLacRequest, ReadRequest, Status, StoredEntry
 from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
@@ -207,6 +208,26 @@ class LedgerStore:
             self.writers,
             allows_groups=self.level >= ENTRY_GROUPS,
         )
+
+    async def write_whole(
+        self,
+        ledger_id: LedgerId,
+        quorums: Quorums,
+        properties: tuple[tuple[str, str], ...],
+        entries: AsyncIterable[Sequence[bytes]],
+    ) -> None:
+        """Store a closed ledger from a backup. After an error, the call can be repeated."""
+        unstriped = Quorums(quorums.write_quorum, quorums.write_quorum, quorums.ack_quorum)
+        await WholeWriter(
+            await self._planned(unstriped, properties, ledger_id),
+            self._records.repository,
+            self._client,
+            self.bookies,
+            self._health,
+            self.clock,
+            self.limits,
+            allows_groups=self.level >= ENTRY_GROUPS,
+        ).write(entries)
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:
         """Allocate a ledger id in advance, so that a later `create` needs fewer round trips.

@@ -386,6 +386,24 @@ def _with_secrets_key(security: Security, data: Path) -> Security:
     return replace(security, access=replace(security.access, secrets_key=str(file)))
 
 
+def running_only_bookie(
+    data: Path, store: MetadataStore, settings: Settings | None = None, accept_loss: bool = False
+) -> AbstractAsyncContextManager[BookieNode]:
+    """Run the bookie of the standalone whose data folder this is."""
+    bookie = Bookie(
+        metadata_url="",
+        session_timeout_s=0,
+        data=data / "bookie",
+        listen=Address("127.0.0.1", 0),
+        admin_listen=None,
+        only_copy=True,
+        accept_loss=accept_loss,
+        settings=settings or {},
+        prefix=BOOKIE_IN_STANDALONE,
+    )
+    return _running_bookie(bookie, store, TcpNetwork(), SystemClock())
+
+
 @asynccontextmanager
 async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     """Run a metadata store, a bookie and a broker in one process.
@@ -402,17 +420,6 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         store = embedded.open_session()
         await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)
         await _note_restore(settings.data, store, clock)
-        bookie = Bookie(
-            metadata_url="",
-            session_timeout_s=0,
-            data=settings.data / "bookie",
-            listen=Address("127.0.0.1", 0),
-            admin_listen=None,
-            only_copy=True,
-            accept_loss=settings.accept_loss,
-            settings=settings.settings,
-            prefix=BOOKIE_IN_STANDALONE,
-        )
         broker = Broker(
             metadata_url="",
             session_timeout_s=0,
@@ -437,7 +444,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
                 clock,
                 tls,
                 STANDALONE_POLICIES,
-                _running_bookie(bookie, store, network, clock),
+                running_only_bookie(settings.data, store, settings.settings, settings.accept_loss),
             )
         )
         assert node.admin_address is not None

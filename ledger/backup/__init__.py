@@ -7,6 +7,7 @@
 - ``repository``: the backups in an object store: reads, lists, verifies and deletes them
 - ``copier``: copies the ledgers of a cut, except for what the store already has
 - ``runner``: runs a broker's backup, and stores its progress
+- ``restore_checks``: whether a backup is whole, and a cluster is empty and large enough
 - ``restore``: fills an empty cluster from a backup
 - ``limits``: settings
 """

@@ -1,51 +1,98 @@
 """Fills an empty cluster from a backup (B5). Its bookies must run, and no broker.
 
 Ledgers keep their ids, so messages keep theirs. The cluster keeps its own id and keys, and with
-them its own folder in an object store.
+them its own folder in an object store. Every step can be repeated, so a later run continues an
+interrupted one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import groupby
-from typing import Final
+from functools import partial
+from itertools import count, groupby
+from typing import Final, TypeVar
 
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import AT_ONCE, topics_in
 from ledger.backup.repository import BackupRepository
+from ledger.backup.restore_checks import require_no_broker, require_restorable_into, require_space
 from ledger.driver import LedgerStore
-from ledger.fresh_id import ReservedId
-from ledger.offload.layout import ObjectBuilder, Summarize
-from ledger.offload.store import OffloadStore
-from ledger.offload.transfer import Pace, unpaced
+from ledger.offload.layout import ObjectBuilder, ObjectDamaged, ObjectIndex, Summarize
+from ledger.offload.store import OffloadStore, Upload
+from ledger.offload.transfer import within
 from ledger.quorum import Quorums
-from ledger.run_writer import SequentialWriter
 from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyExists,
+    InvalidArgument,
+    LedgerError,
     LedgerNotFound,
+    MetadataError,
     NotFound,
-    NotSupported,
-    ResourceExists,
     ResourceInUse,
 )
 from magnetar.ids import EntryId, LedgerId
+from magnetar.runtime.clock import Clock
+from magnetar.runtime.object_store import ObjectNotFound
 from metadata import paths
 from metadata.backups import unfinished_restore
-from metadata.brokers import BrokerRepository
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.cluster import read_cluster
-from metadata.ledgers import LedgerRepository, LedgerState
+from metadata.ledgers import LedgerRepository
 from metadata.levels import LEVEL
 from metadata.offloads import ObjectStoreRepository, Offload
 from metadata.records import encode_record
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
-from metadata.topics import TopicRecord, TopicRepository, all_topics
+from metadata.topics import TopicRecord, TopicRepository
 
-LEDGERS_AT_ONCE: Final = 8
+LEDGERS_AT_ONCE: Final = 16
+FIRST_DELAY_S: Final = 0.1
+MAX_DELAY_S: Final = 5.0
+DAMAGED_ATTEMPTS: Final = 5
+"""How often wrong bytes or a missing object are requested, since waiting longer will not help."""
+
+_Result = TypeVar("_Result")
+
+
+class Retries:
+    """Repeats a step for `retry_s` after an error of the store, the bookies or the metadata."""
+
+    def __init__(self, clock: Clock, retry_s: float) -> None:
+        self._clock = clock
+        self._retry_s = retry_s
+        self._errors: dict[object, str] = {}
+        self._final: Exception | None = None
+
+    @property
+    def error(self) -> str:
+        """The error of a step that is being retried, or ""."""
+        return next(iter(self._errors.values()), "")
+
+    async def run(self, step: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Return the step's result. Steps can be nested, and then end with the inner one."""
+        deadline_s, delay_s, damaged = None, FIRST_DELAY_S, count(1)
+        while True:
+            try:
+                return await step()
+            except (LedgerError, MetadataError) as error:
+                now_s = self._clock.monotonic_s()
+                deadline_s = now_s + self._retry_s if deadline_s is None else deadline_s
+                is_damaged = isinstance(error, ObjectDamaged | ObjectNotFound)
+                if (
+                    error is self._final
+                    or now_s >= deadline_s
+                    or (is_damaged and next(damaged) >= DAMAGED_ATTEMPTS)
+                ):
+                    self._final = error
+                    raise
+                self._errors[step] = str(error)
+            try:
+                await self._clock.sleep(delay_s)
+            finally:
+                self._errors.pop(step, None)
+            delay_s = min(delay_s * 2, MAX_DELAY_S)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,11 +104,31 @@ class RestoreTarget:
     offload: OffloadStore | None
     summarize: Summarize
     quorums_of: Callable[[str], Awaitable[Quorums]]
-    """Returns the quorums for a topic's ledgers. Its policies are restored by then."""
+    """Returns the quorums for a topic's ledgers. It is called before anything is restored."""
+
+
+async def mark_unfinished(store: MetadataStore, backup_id: str) -> int:
+    """Keep brokers from starting, and make an earlier run stop. Return the node's version."""
+    value = encode_record({"backup": backup_id})
+    with suppress(AlreadyExists):
+        return await create_settled(store, paths.UNFINISHED_RESTORE, value)
+    found = await store.get(paths.UNFINISHED_RESTORE)
+    if (other := await unfinished_restore(store)) != backup_id:
+        raise ResourceInUse(f"a restore of backup {other} has just begun; let it finish")
+    return await put_settled(store, paths.UNFINISHED_RESTORE, value, found.version)
+
+
+def offloaded_only(manifest: Manifest) -> set[LedgerId]:
+    """Return the ledgers that the original had in its object store, and not on its bookies."""
+    topics = topics_in(manifest.nodes)
+    return {info.ledger_id for one in topics for info in one.ledgers if not info.on_bookies}
 
 
 class Restore:
-    """One restore. If it is interrupted, no broker starts until it was run again."""
+    """One restore of a manifest from `read_restorable`.
+
+    If it is interrupted, no broker starts until it was run again.
+    """
 
     def __init__(
         self,
@@ -69,69 +136,102 @@ class Restore:
         summary: Summary,
         manifest: Manifest,
         target: RestoreTarget,
-        pace: Pace = unpaced,
+        retries: Retries | None = None,
     ) -> None:
         self._repository = repository
         self._summary = summary
         self._manifest = manifest
         self._target = target
         self._store = target.metadata
-        self._pace = pace
+        self._records = LedgerRepository(target.metadata)
+        self._retried = (retries or Retries(target.ledgers.clock, 0)).run
+        self._for_store = offloaded_only(manifest) if target.offload else set()
         self._offloads: dict[LedgerId, Offload] = {}
+        self._read_bytes: dict[LedgerId, int] = {}
+        self._done_bytes = 0
+        self._is_checked = False
+        self._version: int | None = None
         self.restored_ledgers = 0
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether the checks have passed, and the target was changed."""
+        return self._version is not None
+
+    @property
+    def restored_bytes(self) -> int:
+        """How many of the backup's bytes are restored, or are being written."""
+        return self._done_bytes + sum(self._read_bytes.values())
+
     async def run(self) -> None:
-        """Raises ResourceInUse or ResourceExists before any change, and otherwise any error."""
+        """Restore the backup. An error before `has_begun` has changed nothing."""
+        if not self._is_checked:
+            await self.check()
         await self._begin()
+        if self._for_store and (offload := self._target.offload):
+            await self._retried(offload.ensure_marker)
         await self._write_nodes()
-        topics = [one for one in topics_in(self._manifest.nodes) if _has_offloads(one)]
-        offloaded = {
-            info.ledger_id for one in topics for info in one.ledgers if not info.on_bookies
-        }
-
-        async def restore(ledger: BackedUpLedger) -> None:
-            if ledger.lost:
-                pass  # its topic reports the same loss as before
-            elif self._target.offload is not None and ledger.ledger_id in offloaded:
-                await self._to_store(ledger, self._target.offload)
-            else:
-                await self._to_bookies(ledger)
-            self.restored_ledgers += 1
-
-        await for_each(restore, self._manifest.ledgers, LEDGERS_AT_ONCE)
-        await for_each(self._replace_offloads, topics, AT_ONCE)
+        await for_each(self._restore, self._manifest.ledgers, LEDGERS_AT_ONCE)
+        topics = filter(_names_objects, topics_in(self._manifest.nodes))
+        await for_each(
+            lambda one: self._retried(partial(self._replace_offloads, one.name)), topics, AT_ONCE
+        )
         if self._offloads:  # or the sweep would take a leftover for an unclaimed ledger (O8)
-            await ObjectStoreRepository(self._store).note_known(max(self._offloads) + 1)
-        with suppress(NotFound):
-            await delete_settled(self._store, paths.UNFINISHED_RESTORE)
+            objects = ObjectStoreRepository(self._store)
+            await self._retried(partial(objects.note_known, max(self._offloads) + 1))
+        await self._retried(self._confirm)
+        await self._retried(self._finish)
+
+    async def check(self) -> None:
+        """Raise an error unless the target is empty and large enough. `run` does that too."""
+        store, target = self._store, self._target
+        is_resumed = await require_restorable_into(store, self._summary.backup_id)
+        if target.offload is not None:
+            await target.offload.check_marker()
+        elif await ObjectStoreRepository(store).read() is not None:
+            raise InvalidArgument("the restore has begun with an --object-store; give it again")
+        left = {one.ledger_id: one for one in self._manifest.ledgers if not one.lost}
+
+        async def look(ledger: BackedUpLedger) -> None:
+            if (stored := await self._stored_entries(ledger)) is not None:
+                self._for_store.discard(ledger.ledger_id)  # an earlier run had no object store
+            if stored == ledger.entries:
+                del left[ledger.ledger_id]
+
+        await for_each(look, [*left.values()] if is_resumed else [], AT_ONCE)
+        bookies, sizes = target.ledgers.bookies.writable(), []
+        for ledger in (one for one in left.values() if one.ledger_id not in self._for_store):
+            quorums = (await target.quorums_of(ledger.topic)).fitted(len(bookies))
+            sizes.append((ledger.size_bytes, quorums.write_quorum))
+        require_space(sizes, [(one.free_bytes, one.total_bytes) for one in bookies])
+        self._is_checked = True
 
     async def _begin(self) -> None:
-        store, summary = self._store, self._summary
-        if summary.level > LEVEL:
-            raise NotSupported(f"backup {summary.backup_id} is from a newer release; upgrade first")
-        await read_cluster(store)
-        await self._require_no_broker()
-        if (unfinished := await unfinished_restore(store)) == summary.backup_id:
-            return
-        if unfinished is not None:
-            raise ResourceExists(
-                f"the restore of backup {unfinished} is unfinished; finish that one, or start with"
-                " empty disks"
-            )
-        async for topic in all_topics(store):
-            raise ResourceExists(f"the cluster has topics, such as {topic.name}; use an empty one")
-        # Bookies take a ledger above the counter for a sign of restored metadata.
-        await LedgerRepository(store).skip_to(LedgerId(summary.next_ledger_id))
-        now_ms = max(self._target.ledgers.clock.wall_ms(), summary.moment_ms)
-        await Restorations(store).note_whole(now_ms)
-        value = encode_record({"backup": summary.backup_id})
-        await create_settled(store, paths.UNFINISHED_RESTORE, value)
-        await self._require_no_broker()
+        self._version = await mark_unfinished(self._store, self._summary.backup_id)
+        await self._retried(partial(require_no_broker, self._store))
+        await self._retried(self._note_restoration)
 
-    async def _require_no_broker(self) -> None:
-        if brokers := await BrokerRepository(self._store).list():
-            names = ", ".join(one.broker_id for one in brokers)
-            raise ResourceInUse(f"brokers are running ({names}); stop them, but not the bookies")
+    async def _note_restoration(self) -> None:
+        """Record the restore once, so that all runs write objects of the same generation."""
+        restorations = Restorations(self._store)
+        # Bookies take a ledger above the counter for a sign of restored metadata.
+        await self._records.skip_to(LedgerId(self._summary.next_ledger_id))
+        if end := (await restorations.read()).end:
+            await self._records.skip_to(end)
+        else:
+            now_ms = self._target.ledgers.clock.wall_ms()
+            await restorations.note_whole(max(now_ms, self._summary.moment_ms))
+
+    async def _confirm(self) -> None:
+        """Raise ResourceInUse if another run has taken over. Brokers may run once it has ended."""
+        with suppress(NotFound):
+            if (await self._store.get(paths.UNFINISHED_RESTORE)).version == self._version:
+                return
+        raise ResourceInUse("another `magnetar restore` has taken over; let that one finish")
+
+    async def _finish(self) -> None:
+        with suppress(NotFound):
+            await delete_settled(self._store, paths.UNFINISHED_RESTORE, self._version)
 
     async def _write_nodes(self) -> None:
         store, nodes = self._store, self._manifest.nodes
@@ -141,64 +241,103 @@ class Restore:
                 await create_settled(store, path, nodes[path])
             except AlreadyExists:
                 if (found := await store.get(path)).value != nodes[path]:
+                    await self._confirm()
                     await put_settled(store, path, nodes[path], found.version)
 
         def depth(path: str) -> int:
             return path.count("/")
 
         for _, level in groupby(sorted(filter(paths.is_backed_up, nodes), key=depth), depth):
-            await for_each(write, level, AT_ONCE)
+            await for_each(lambda path: self._retried(partial(write, path)), level, AT_ONCE)
+
+    async def _restore(self, ledger: BackedUpLedger) -> None:
+        if not ledger.lost:  # or else its topic reports the same loss as before
+            write = self._to_store if ledger.ledger_id in self._for_store else self._to_bookies
+            await self._retried(partial(write, ledger))
+        self._read_bytes.pop(ledger.ledger_id, None)
+        self._done_bytes += ledger.size_bytes
+        self.restored_ledgers += 1
+
+    async def _entries(self, ledger: BackedUpLedger) -> AsyncIterator[Sequence[bytes]]:
+        self._read_bytes[ledger.ledger_id] = 0
+        for segment in ledger.segments:
+            source = self._repository.segment(self._summary.series, ledger.ledger_id, segment.name)
+            index = await self._retried(partial(source.read_index, segment.size_bytes))
+            if not _has(index, ledger.ledger_id, segment.entries):
+                raise ObjectDamaged(f"{source.key} has other entries than its name says")
+            for info in index.blocks:
+                block = await self._retried(partial(source.read_block, info))
+                self._read_bytes[ledger.ledger_id] += info.size_bytes
+                yield block.entries()
+
+    async def _stored_entries(self, ledger: BackedUpLedger) -> int | None:
+        try:
+            return (await self._records.get(ledger.ledger_id))[0].last_entry + 1
+        except LedgerNotFound:
+            return None
 
     async def _to_bookies(self, ledger: BackedUpLedger) -> None:
-        ledgers, records = self._target.ledgers, LedgerRepository(self._store)
-        with suppress(LedgerNotFound):
-            metadata, _ = await records.get(ledger.ledger_id)
-            if metadata.state is LedgerState.CLOSED and metadata.last_entry + 1 == ledger.entries:
-                return await self._pace(ledger.size_bytes)
-            # Not by recovery, whose fence would last. The new writer sends the same entries.
-            await records.delete(ledger.ledger_id)
-        quorums = await self._target.quorums_of(ledger.topic)
-        reserved = ReservedId(ledger.ledger_id, ledgers.fresh_ids.connection)
-        writer = SequentialWriter(await ledgers.create(quorums, ledger.properties, reserved))
-        assert writer.ledger_id == ledger.ledger_id
-        try:
-            async for bodies in self._repository.entries(self._summary.series, ledger, self._pace):
-                for body in bodies:
-                    await writer.write(body)
-            await writer.close()
-        except BaseException:
-            writer.abandon("the restore has stopped")
-            raise
+        if await self._stored_entries(ledger) != ledger.entries:
+            await self._confirm()
+            quorums = await self._target.quorums_of(ledger.topic)
+            await self._target.ledgers.write_whole(
+                ledger.ledger_id, quorums, ledger.properties, self._entries(ledger)
+            )
 
-    async def _to_store(self, ledger: BackedUpLedger, store: OffloadStore) -> None:
-        name = await store.new_name()
-        builder = ObjectBuilder(
-            ledger.ledger_id,
-            ledger.topic,
-            EntryId(0),
-            store.limits.block_bytes,
-            self._target.summarize,
-        )
-        entries = self._repository.entries(self._summary.series, ledger, self._pace)
-        target = await store.object(ledger.ledger_id, name)
-        index = await target.upload(builder, entries, entry_bytes=ledger.size_bytes)
-        self._offloads[ledger.ledger_id] = Offload(
-            name,
-            index.object_bytes,
-            self._target.ledgers.clock.wall_ms(),
-            index.blocks[0].first,
-            index.last,
-            on_bookies=False,
+    async def _to_store(self, ledger: BackedUpLedger) -> None:
+        store, ledger_id = self._target.offload, ledger.ledger_id
+        assert store is not None
+        name, index = await store.new_name(), None
+        uploads = [one async for one in store.list(ledger_id)]
+        await self._confirm()
+        for upload in uploads:
+            if index is None and (index := await self._if_whole(store, ledger, upload)):
+                name = upload.name
+            else:
+                async with within(store.limits.timeout_s, store.objects):
+                    await store.objects.delete(upload.key)
+        if index is None:
+            builder = ObjectBuilder(
+                ledger_id,
+                ledger.topic,
+                EntryId(0),
+                store.limits.block_bytes,
+                self._target.summarize,
+            )
+            target = await store.object(ledger_id, name)
+            entries = self._entries(ledger)
+            index = await target.upload(builder, entries, entry_bytes=ledger.size_bytes)
+        now_ms = self._target.ledgers.clock.wall_ms()
+        self._offloads[ledger_id] = Offload(
+            name, index.object_bytes, now_ms, index.blocks[0].first, index.last, on_bookies=False
         )
 
-    async def _replace_offloads(self, topic: TopicRecord) -> None:
+    async def _if_whole(
+        self, store: OffloadStore, ledger: BackedUpLedger, upload: Upload
+    ) -> ObjectIndex | None:
+        """Return the index of an earlier attempt's object, if that can be used."""
+        if upload.is_finished and upload.generation == await store.generation():
+            source = await store.object(ledger.ledger_id, upload.name)
+            with suppress(ObjectDamaged, ObjectNotFound):
+                index = await source.verify(upload.size_bytes)
+                return index if _has(index, ledger.ledger_id, range(ledger.entries)) else None
+        return None
+
+    async def _replace_offloads(self, name: str) -> None:
         """Make the topic name this cluster's objects, and none of the original's."""
         topics = TopicRepository(self._store, lambda: LEVEL)
-        record, version = await topics.get(topic.name)
+        record, version = await topics.get(name)
         infos = (replace(one, offload=self._offloads.get(one.ledger_id)) for one in record.ledgers)
+        below = record.offload_below if self._target.offload else 0
         # The original's pending deletions name freed ledgers, which may be on the bookies here.
-        await topics.update(replace(record, ledgers=tuple(infos), doomed_ledgers=()), version)
+        record = replace(record, ledgers=tuple(infos), offload_below=below, doomed_ledgers=())
+        await self._confirm()
+        await topics.update(record, version)
 
 
-def _has_offloads(record: TopicRecord) -> bool:
-    return any(info.offload for info in record.ledgers)
+def _has(index: ObjectIndex, ledger_id: LedgerId, entries: range) -> bool:
+    return (index.ledger_id, range(index.first_entry, index.end_entry)) == (ledger_id, entries)
+
+
+def _names_objects(record: TopicRecord) -> bool:
+    return bool(record.offload_below) or any(info.offload for info in record.ledgers)

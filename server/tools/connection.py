@@ -15,8 +15,10 @@ from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tcp import TcpNetwork
+from magnetar.runtime.tls import Tls
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
+from metadata.store import MetadataStore
 from server.object_stores import ObjectStores
 from server.security import Security
 
@@ -30,10 +32,20 @@ async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
 
     Raises ConnectionFailed, or NotFound if the cluster is not initialized.
     """
-    security, clock, rng = Security.of(options), SystemClock(), random.SystemRandom()
-    tls, keys = security.load_tls(), ClusterKeys()
+    security = Security.of(options)
+    tls = security.load_tls()
+    async with (
+        security.session(options["metadata"], tls) as store,
+        connected_to(store, tls) as parts,
+    ):
+        yield parts
+
+
+@asynccontextmanager
+async def connected_to(store: MetadataStore, tls: Tls | None = None) -> AsyncIterator[Cluster]:
+    """Connect to the bookies of the cluster that has this metadata."""
+    clock, rng, keys = SystemClock(), random.SystemRandom(), ClusterKeys()
     async with AsyncExitStack() as stack:
-        store = await stack.enter_async_context(security.session(options["metadata"], tls))
         keys.update(await read_cluster(store))
         directory = BookieRepository(store).directory()
         await directory.start()

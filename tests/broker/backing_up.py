@@ -8,7 +8,8 @@ from dataclasses import replace
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
 from ledger.backup.repository import BackupRepository
-from ledger.backup.restore import Restore, RestoreTarget
+from ledger.backup.restore import Restore, RestoreTarget, Retries
+from ledger.backup.restore_checks import read_restorable
 from ledger.driver import LedgerStore
 from ledger.offload.store import OffloadStore
 from ledger.quorum import Quorums
@@ -44,7 +45,9 @@ async def backed_up(node: Node, **options: object) -> BackupProgress:
     return await ended(node)
 
 
-async def restore(made: World, objects: MemoryObjects, backup_id: str = "") -> None:
+async def restore(
+    made: World, objects: MemoryObjects, backup_id: str = "", retry_s: float = 0
+) -> None:
     """Restore the given or the newest backup. Offloaded ledgers go to `made.object_store`."""
     session, clock, chance = made.ground.session, SystemClock(), random.Random(5)
     repository = BackupRepository(objects, 30)
@@ -67,6 +70,7 @@ async def restore(made: World, objects: MemoryObjects, backup_id: str = "") -> N
         quorums_of=quorums_of,
     )
     try:
-        await Restore(repository, summary, await repository.read_manifest(summary), target).run()
+        manifest = await read_restorable(repository, summary)
+        await Restore(repository, summary, manifest, target, Retries(clock, retry_s)).run()
     finally:
         await directory.stop()

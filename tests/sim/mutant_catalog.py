@@ -2151,8 +2151,8 @@ CATALOG: tuple[Mutant, ...] = (
         "B5: a restored cluster gives the ids and offsets that followed the backup",
         (
             "ledger/backup/restore.py",
-            "Restorations(store).note_whole(now_ms)",
-            "read_cluster(store)",
+            "restorations.note_whole(max(now_ms, self._summary.moment_ms))",
+            "restorations.read()",
         ),
     ),
     _with_store(

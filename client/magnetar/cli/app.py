@@ -29,7 +29,7 @@ from magnetar.cli.messaging import (
     trace,
     worker,
 )
-from magnetar.cli.operating import backup, config, doctor, ledger_tools, token, users
+from magnetar.cli.operating import backup, config, doctor, ledger_tools, restore, token, users
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
@@ -180,6 +180,7 @@ app.add_typer(users.app, name="users")
 add_servers(app)
 add_cluster_tools(app)
 add_offline_tools(app)
+app.command("restore")(restore.restore)
 app.add_typer(ledger_tools.app, name="ledger")
 add_plugins(app)
 

@@ -14,6 +14,7 @@ They import server code only when they run.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
 - `offline_tools`: `bookie scan`, `metadata export` and `import`, and `cluster mark-restored`.
+- `restore`: `magnetar restore`.
 - `token`: `magnetar token`.
 - `new_key`: generates the keys that sign tokens.
 - `users`: `magnetar users`.

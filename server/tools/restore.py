@@ -1,0 +1,196 @@
+"""Restores a backup into a standalone's folder or into a cluster."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from broker.topic.log.stored_entry import summary_of
+from ledger.backup.limits import BackupLimits
+from ledger.backup.manifest import Manifest, Summary
+from ledger.backup.repository import BackupRepository, Listing
+from ledger.backup.restore import Restore, RestoreTarget, Retries, mark_unfinished, offloaded_only
+from ledger.backup.restore_checks import read_restorable, require_restorable_into, require_space
+from ledger.offload.limits import OffloadLimits
+from ledger.quorum import Quorums
+from magnetar.errors import InvalidArgument, NotFound, ResourceExists, ResourceNotFound
+from magnetar.runtime.clock import SystemClock
+from metadata.cluster import initialize_cluster
+from metadata.embedded.store import EmbeddedStore
+from metadata.store import MetadataStore
+from metadata.tenants import PolicyRepository
+from server.folder_identity import renew_identity
+from server.object_stores import ObjectStores
+from server.parts import STANDALONE_POLICIES, running_only_bookie
+from server.process import end_process
+from server.tools.connection import Cluster, connected, connected_to, objects_of
+from server.tools.restore_plan import RestorePlan, Target
+
+FIRST_RETRY_S: Final = 3.0
+"""For how long the first request to the store is retried, where an error is often a mistake."""
+_ALLOWED_FILES: Final = frozenset({"lost+found", "secrets.key"})
+
+Backup = tuple[Summary, Manifest]
+
+
+def chosen_backup(listing: Listing, backup_id: str, location: str) -> Summary:
+    """Return the backup with this id, or the newest one if there is no doubt which that is."""
+    lists = f"`magnetar backup list {location}` shows the backups"
+    if backup_id:
+        for one in listing.backups:
+            if one.backup_id == backup_id:
+                return one
+        for problem in (one for one in listing.unreadable if f"/{backup_id}: " in one):
+            raise InvalidArgument(f"cannot read {problem}")
+        raise ResourceNotFound(f"{location} has no backup {backup_id}; {lists}")
+    for problem in listing.unreadable:
+        raise InvalidArgument(f"cannot read {problem}; it may be the newest, so name one; {lists}")
+    newest = {one.series: one for one in sorted(listing.backups, key=lambda one: one.number)}
+    if not newest:
+        raise ResourceNotFound(
+            f"{location} has no backup; give the folder or URL that the brokers had as"
+            " --backup-store or --object-store"
+        )
+    if len(newest) > 1:
+        found = ", ".join(f"{one.backup_id} of {series}" for series, one in sorted(newest.items()))
+        raise InvalidArgument(
+            f"{location} has the backups of several clusters, so name one; their newest are {found}"
+        )
+    return next(iter(newest.values()))
+
+
+class RestoreCommand:
+    """One run of `magnetar restore`. Its attributes show how far it has come.
+
+    `options` are those of the command.
+    """
+
+    def __init__(self, options: Mapping[str, Any]) -> None:
+        if not (options["data"] or options["metadata"]):
+            raise InvalidArgument(
+                "no target was given; use --data FOLDER for a standalone, or --metadata URL"
+            )
+        if not options["store"]:
+            raise InvalidArgument("STORE is empty; give the folder or URL of the backups")
+        self._options = options
+        self._data = Path(options["data"]) if options["data"] else None
+        self._clock = SystemClock()
+        stores = ObjectStores.of({**options, "backup_store": options["store"]})
+        assert stores.backups is not None
+        self._repository = BackupRepository(stores.backups, OffloadLimits().timeout_s)
+        self.object_store = stores.objects
+        self.retries = Retries(self._clock, BackupLimits().retry_s)
+        self.notes: list[str] = []
+        self.restore: Restore | None = None
+
+    async def choose(self) -> Backup:
+        """Find and check the backup."""
+        repository = self._repository
+        listing = await Retries(self._clock, FIRST_RETRY_S).run(repository.list)
+        summary = chosen_backup(listing, self._options["backup_id"], repository.objects.location)
+        if (behind_ms := summary.moment_ms - self._clock.wall_ms()) > 0:
+            raise InvalidArgument(
+                f"this machine's clock is {behind_ms / 1000:,.1f} s behind the backup's moment, so"
+                " ids could be given twice; set the clock"
+            )
+        return summary, await self.retries.run(partial(read_restorable, repository, summary))
+
+    async def run(self, summary: Summary, manifest: Manifest) -> None:
+        """Check the target, and fill it."""
+        if self._data is None:
+            async with connected(self._options) as cluster:
+                bookies = len(cluster.ledgers.bookies.writable())
+                is_resumed = await require_restorable_into(cluster.store, summary.backup_id)
+                plan = self._plan(manifest, bookies, await _policies(cluster.store), is_resumed)
+                return await self._fill(cluster, summary, manifest, plan)
+        try:
+            async with self._standalone(self._data, summary, manifest) as (cluster, plan):
+                await self._fill(cluster, summary, manifest, plan)
+        except OSError as error:
+            raise InvalidArgument(f"cannot use {self._data} as data folder: {error}") from error
+
+    def _plan(
+        self, manifest: Manifest, bookies: int, policies: Mapping[str, Any], is_resumed: bool
+    ) -> RestorePlan:
+        peers = self._options["peers"]
+        target = Target(
+            bookies=bookies,
+            policies=policies,
+            is_resumed=is_resumed,
+            has_object_store=self.object_store is not None,
+            lower_quorums=self._options["lower_quorums"],
+            keep_peers=None if peers is None else peers == "keep",
+        )
+        if self._data is not None:
+            target = replace(target, defaults=STANDALONE_POLICIES, is_standalone=True)
+        return RestorePlan(manifest.nodes, target)
+
+    @asynccontextmanager
+    async def _standalone(
+        self, data: Path, summary: Summary, manifest: Manifest
+    ) -> AsyncIterator[tuple[Cluster, RestorePlan]]:
+        """Run the folder's metadata and bookie. The folder is created only after all checks."""
+        plan = self._plan(manifest, 1, {}, False)
+        if not (data / "metadata").is_dir():
+            for name in sorted({*(os.listdir(data) if data.exists() else ())} - _ALLOWED_FILES):
+                raise ResourceExists(f"{data} is not empty: it has {name}; use an empty folder")
+            self._require_space(data, manifest)
+            (data / "metadata").mkdir(parents=True)
+        async with AsyncExitStack() as stack:
+            embedded = EmbeddedStore.open(data / "metadata", self._clock, end_process)
+            stack.push_async_callback(embedded.close)
+            store = embedded.open_session()
+            with suppress(NotFound):  # of the cluster's record, in a new folder
+                if not (is_resumed := await require_restorable_into(store, summary.backup_id)):
+                    self._require_space(data, manifest)
+                plan = self._plan(manifest, 1, await _policies(store), is_resumed)
+            await mark_unfinished(store, summary.backup_id)
+            await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=self._clock)
+            # Copies of the restored folder must not share their objects and their backups.
+            renew_identity(data)
+            await stack.enter_async_context(running_only_bookie(data, store))
+            yield await stack.enter_async_context(connected_to(store)), plan
+
+    def _require_space(self, data: Path, manifest: Manifest) -> None:
+        elsewhere = offloaded_only(manifest) if self.object_store else set()
+        sizes = [(one.size_bytes, 1) for one in manifest.ledgers if one.ledger_id not in elsewhere]
+        disk = shutil.disk_usage(next(filter(Path.exists, (data, *data.absolute().parents))))
+        require_space(sizes, [(disk.free, disk.total)])
+
+    async def _fill(
+        self, cluster: Cluster, summary: Summary, manifest: Manifest, plan: RestorePlan
+    ) -> None:
+        async def quorums_of(topic: str) -> Quorums:
+            return plan.quorums_of(topic)
+
+        target = RestoreTarget(
+            metadata=cluster.store,
+            ledgers=cluster.ledgers,
+            offload=objects_of(cluster, _object_store(self._options)),
+            summarize=summary_of,
+            quorums_of=quorums_of,
+        )
+        adapted = replace(manifest, nodes=plan.nodes)
+        self.notes = plan.notes
+        self.restore = Restore(self._repository, summary, adapted, target, self.retries)
+        await self.restore.check()
+        ObjectStores.of(_object_store(self._options), create_folders=True)
+        await self.restore.run()
+
+
+def _object_store(options: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if name.startswith("object_store")}
+
+
+async def _policies(store: MetadataStore) -> Mapping[str, Any]:
+    try:
+        return (await PolicyRepository(store).get_cluster())[0].policies
+    except NotFound:
+        return {}
