@@ -141,6 +141,7 @@ async def test_new_keys_in_the_file_apply_without_a_restart(s3, tmp_path):
     assert (await signer(s3, store))[0] == "NEW"
 
 
+@pytest.mark.extended
 async def test_a_private_authority_is_trusted_only_if_it_is_named(s3, tmp_path, monkeypatch):
     monkeypatch.setattr(s3_store, "RETRIES", 0)
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -189,6 +189,7 @@ async def test_an_error_leaves_out_a_token_that_the_response_repeats(s3):
     assert "the-token" not in str(raised.value) and raised.value.__suppress_context__
 
 
+@pytest.mark.extended
 async def test_a_request_is_repeated_after_a_servers_error(s3):
     store = s3.store(s3.new_bucket())
     s3.on_request = lambda _: ("503 Slow Down", "") if len(s3.requests) == 1 else None
@@ -198,6 +199,7 @@ async def test_a_request_is_repeated_after_a_servers_error(s3):
     assert await store.get("a", 0, 1) == b"x"
 
 
+@pytest.mark.extended
 async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):
     monkeypatch.setattr(s3_store, "ABORT_TIMEOUT_S", 60)
     bucket = s3.new_bucket()
@@ -207,6 +209,7 @@ async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):
     assert "uploads" in s3.requests[0]["QUERY_STRING"] and s3.unfinished_uploads(bucket) == 0
 
 
+@pytest.mark.extended
 async def test_a_put_reads_only_two_requests_ahead_of_the_bucket(s3):
     bucket, read, responding = s3.new_bucket(), 0, threading.Event()
     arrived, loop = asyncio.Semaphore(0), asyncio.get_running_loop()
@@ -234,6 +237,7 @@ async def test_a_put_reads_only_two_requests_ahead_of_the_bucket(s3):
     assert read <= 12 and s3.unfinished_uploads(bucket) == 0
 
 
+@pytest.mark.extended
 async def test_the_parts_of_a_very_large_object_are_larger(s3):
     store = s3.store(s3.new_bucket())
 
@@ -314,6 +318,7 @@ async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.extended
 def test_a_process_exits_while_its_folder_hangs(tmp_path):
     program = """if True:
         import asyncio, os, pathlib
