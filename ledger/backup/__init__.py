@@ -8,6 +8,7 @@
 - ``copier``: copies the ledgers of a cut, except for what the store already has
 - ``runner``: runs a broker's backup, and stores its progress
 - ``restore_checks``: whether a backup is whole, and a cluster is empty and large enough
+- ``verification``: reads and checks all of a backup
 - ``restore``: fills an empty cluster from a backup
 - ``limits``: settings
 """

@@ -11,6 +11,7 @@ Modules, in reading order:
 - `ledgers`: inspects and reads one ledger
 - `log_scan`: checks the log files of a stopped bookie
 - `metadata_transfer`: exports and imports the metadata of a stopped cluster, or marks it restored
+- `stored_backups`: opens the store that a command names, and chooses a backup in it
 - `restore`: restores a backup into a standalone's folder or a cluster
 - `restore_plan`: adapts a backup's quorums and peers to that target
 - `export_file`: the file format of exported metadata

@@ -15,12 +15,10 @@ from typing import Any, Final
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import Manifest, Summary
-from ledger.backup.repository import BackupRepository, Listing
 from ledger.backup.restore import Restore, RestoreTarget, Retries, mark_unfinished, offloaded_only
 from ledger.backup.restore_checks import read_restorable, require_restorable_into, require_space
-from ledger.offload.limits import OffloadLimits
 from ledger.quorum import Quorums
-from magnetar.errors import InvalidArgument, NotFound, ResourceExists, ResourceNotFound
+from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
@@ -32,38 +30,13 @@ from server.parts import STANDALONE_POLICIES, running_only_bookie
 from server.process import end_process
 from server.tools.connection import Cluster, connected, connected_to, objects_of
 from server.tools.restore_plan import RestorePlan, Target
+from server.tools.stored_backups import chosen_backup, repository_of
 
 FIRST_RETRY_S: Final = 3.0
 """For how long the first request to the store is retried, where an error is often a mistake."""
 _ALLOWED_FILES: Final = frozenset({"lost+found", "secrets.key"})
 
 Backup = tuple[Summary, Manifest]
-
-
-def chosen_backup(listing: Listing, backup_id: str, location: str) -> Summary:
-    """Return the backup with this id, or the newest one if there is no doubt which that is."""
-    lists = f"`magnetar backup list {location}` shows the backups"
-    if backup_id:
-        for one in listing.backups:
-            if one.backup_id == backup_id:
-                return one
-        for problem in (one for one in listing.unreadable if f"/{backup_id}: " in one):
-            raise InvalidArgument(f"cannot read {problem}")
-        raise ResourceNotFound(f"{location} has no backup {backup_id}; {lists}")
-    for problem in listing.unreadable:
-        raise InvalidArgument(f"cannot read {problem}; it may be the newest, so name one; {lists}")
-    newest = {one.series: one for one in sorted(listing.backups, key=lambda one: one.number)}
-    if not newest:
-        raise ResourceNotFound(
-            f"{location} has no backup; give the folder or URL that the brokers had as"
-            " --backup-store or --object-store"
-        )
-    if len(newest) > 1:
-        found = ", ".join(f"{one.backup_id} of {series}" for series, one in sorted(newest.items()))
-        raise InvalidArgument(
-            f"{location} has the backups of several clusters, so name one; their newest are {found}"
-        )
-    return next(iter(newest.values()))
 
 
 class RestoreCommand:
@@ -77,15 +50,11 @@ class RestoreCommand:
             raise InvalidArgument(
                 "no target was given; use --data FOLDER for a standalone, or --metadata URL"
             )
-        if not options["store"]:
-            raise InvalidArgument("STORE is empty; give the folder or URL of the backups")
         self._options = options
         self._data = Path(options["data"]) if options["data"] else None
         self._clock = SystemClock()
-        stores = ObjectStores.of({**options, "backup_store": options["store"]})
-        assert stores.backups is not None
-        self._repository = BackupRepository(stores.backups, OffloadLimits().timeout_s)
-        self.object_store = stores.objects
+        self._repository = repository_of(options)
+        self.object_store = ObjectStores.of(_object_store(options)).objects
         self.retries = Retries(self._clock, BackupLimits().retry_s)
         self.notes: list[str] = []
         self.restore: Restore | None = None

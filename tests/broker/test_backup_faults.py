@@ -9,6 +9,7 @@ import pytest
 
 from ledger.backup.cut import MAX_PAUSES
 from ledger.backup.participant import CutStep
+from ledger.backup.verification import Verification
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.object_store import ObjectStoreError
 from metadata import paths
@@ -50,6 +51,7 @@ async def test_a_failed_backup_deletes_nothing_and_the_next_continues_it(made, t
     assert await backlog(await target.broker()) == PAYLOADS
 
 
+@pytest.mark.extended
 async def test_deleting_old_backups_breaks_no_kept_one(made):
     node = await broker(made)
     topic, publisher = await filled(node), await Publisher.open(node, "q")
@@ -159,3 +161,31 @@ async def test_reading_many_topics_does_not_block_the_event_loop(made, monkeypat
         await asyncio.sleep(0)
         most = max(most, len(reads))
     assert (await ended(node)).topics == 301 and most < 150
+
+
+async def test_verification_finds_the_ledgers_that_a_manifest_lacks(made):
+    node = await broker(made)
+    topic = await filled(node)
+    lost, omitted, short = (one.ledger_id for one in topic.log.managed.record.ledgers[:3])
+    await node.broker.ledgers.delete(lost)
+    await backed_up(node)
+    repository = node.broker.parts.backups.repository()
+    (summary,) = (await repository.list()).backups
+    manifest = await repository.read_manifest(summary)
+    ledgers = tuple(
+        replace(one, entries=0, segments=()) if one.ledger_id == short else one
+        for one in manifest.ledgers
+        if one.ledger_id != omitted
+    )
+    size_bytes, checksum = await repository.write_manifest(
+        summary.series, summary.backup_id, replace(manifest, ledgers=ledgers)
+    )
+    summary = replace(summary, manifest_bytes=size_bytes, manifest_sha256=checksum)
+    await repository.write_summary(summary)
+
+    flaws = await Verification(repository, summary).run()
+    assert [(one.problem.partition(":")[0], one.topic, one.is_lost) for one in flaws] == [
+        (f"ledger {short} has 0 of its 10 entries", TOPIC, False),
+        (f"the cluster had lost ledger {lost}", TOPIC, True),
+        (f"the manifest lacks ledger {omitted}", TOPIC, False),
+    ]

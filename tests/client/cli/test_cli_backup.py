@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from broker.node import BrokerNode
+from ledger.backup.manifest import decode_summary, encode_summary
 from magnetar.admin.sync import Backups
 from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed
@@ -19,6 +20,7 @@ from magnetar.runtime.object_store import ObjectStoreError
 from magnetar.sync import THREAD, Client
 from tests.broker.backing_up import BACKUP_LIMITS, ended
 from tests.broker.machine import machine
+from tests.memory_objects import flipped
 
 
 @dataclass
@@ -85,6 +87,7 @@ def test_a_backup_says_what_it_is_and_how_to_restore_it(site, monkeypatch):
     assert THREAD.run(ended(site.node)).state == "complete"
 
 
+@pytest.mark.extended
 def test_the_exit_status_tells_of_each_problem(site, monkeypatch):
     async def refuse(*_):
         raise ObjectStoreError("no permission")
@@ -103,3 +106,35 @@ def test_the_exit_status_tells_of_each_problem(site, monkeypatch):
     assert failed.exit_code == 1 and "failed: no permission" in failed.stderr
     assert "magnetar restore" not in failed.stdout
     assert "The last complete backup" in site.run("status").stdout
+
+
+def test_list_and_verify_read_the_store_without_a_cluster(site):
+    assert "has no backup" in offline("list", site.folder).stderr
+    backup_id = json.loads(site.run("--json").stdout)["backup_id"]
+    listed = offline("list", site.folder)
+    assert backup_id in listed.stdout and listed.stdout == site.run("list").stdout
+    assert "is intact" in offline("verify", site.folder).stdout
+
+    segment, *_ = sorted(site.folder.glob("backups/*/ledgers/*/*"))
+    whole = segment.read_bytes()
+    for damaged in (flipped(whole, len(whole) // 2), whole + b"x"):
+        segment.write_bytes(damaged)
+        checked = offline("verify", site.folder)
+        assert checked.exit_code == 1 and "magnetar backup --full" in checked.stderr
+        assert segment.name in checked.stdout and "orders" in checked.stdout
+    assert site.run("--full").exit_code == site.run().exit_code == 0
+    assert json.loads(offline("verify", site.folder, "--json").stdout)["problems"] == []
+    assert offline("verify", site.folder, backup_id).exit_code == 1
+
+    (summary,) = site.folder.glob(f"backups/*/summaries/{backup_id}")
+    other = replace(decode_summary(summary.read_bytes()), series="other", backup_id="theirs")
+    (theirs := site.folder / "backups/other/summaries").mkdir(parents=True)
+    (theirs / "theirs").write_bytes(encode_summary(other))
+    assert "theirs" in offline("list", site.folder).stdout
+    assert "theirs" not in site.run("list").stdout
+    assert "several clusters" in str(offline("verify", site.folder).exception)
+    assert "manifests/theirs" in offline("verify", site.folder, "theirs").stdout
+
+    summary.write_bytes(b"{}")
+    listed = offline("list", site.folder)
+    assert listed.exit_code == 1 and f"summaries/{backup_id}" in listed.stderr

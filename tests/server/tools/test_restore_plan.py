@@ -21,8 +21,8 @@ from metadata.tenants import (
 )
 from metadata.users import AccessKeyRecord, UserRecord, encode_user
 from server.parts import STANDALONE_POLICIES
-from server.tools.restore import chosen_backup
 from server.tools.restore_plan import RestorePlan, Target
+from server.tools.stored_backups import chosen_backup
 
 TOPIC, OTHER = "persistent://public/default/t", "persistent://public/default/other"
 NAMESPACE = paths.namespace("public", "default")

@@ -10,6 +10,7 @@ They import server code only when they run.
 - `config`: `magnetar config show`.
 - `doctor`: `magnetar doctor`.
 - `backup`: `magnetar backup`, with `status` and `cancel`.
+- `backup_store`: `magnetar backup list` and `verify`.
 - `progress`: shows the progress of a long command.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.

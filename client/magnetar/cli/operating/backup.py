@@ -10,6 +10,7 @@ import typer
 
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating.backup_store import list_backups, verify
 from magnetar.cli.operating.progress import Progress
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
@@ -24,6 +25,8 @@ POLL_S: Final = 0.5
 RECONNECT_S: Final = 300.0
 """For how long the command waits for a broker, once the backup runs."""
 INTERRUPTED: Final = 130
+_TARGET: Final = "--data NEW_FOLDER  # or --metadata URL"
+_BUCKET_OPTIONS: Final = "the bucket's keys and endpoint; see `magnetar restore --help`"
 _GOES_ON: Final = (
     "`magnetar backup status` shows its progress, and `magnetar backup cancel` ends it"
 )
@@ -110,6 +113,10 @@ def cancel(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -
     dump(output, run) if output.structured else _print(run)
 
 
+app.command("list")(list_backups)
+app.command()(verify)
+
+
 def _followed(admin: Admin, run: BackupRun, fate: str = "goes on") -> BackupRun:
     """Show the progress until the backup has ended, and return its result."""
     try:
@@ -173,7 +180,8 @@ def _print(run: BackupRun) -> None:
             "size": size(run.size_bytes),
             "uploaded": size(run.uploaded_bytes),
             "deleted": f"{run.deleted_backups:,} older" if run.deleted_backups else "",
-            "restore": f"magnetar restore {shlex.quote(run.location)} {run.backup_id}",
+            "restore": f"magnetar restore {shlex.quote(run.location)} {run.backup_id} {_TARGET}",
+            "restore needs": _BUCKET_OPTIONS if run.location.startswith("s3:") else "",
         }
     record(values)
 

@@ -84,6 +84,7 @@ async def test_a_backup_is_started_at_one_broker_and_shown_and_cancelled_at_anot
         assert (await ended(first)).state == "cancelled"
 
 
+@pytest.mark.extended
 async def test_only_brokers_send_steps_and_large_responses_fit_or_are_refused(nodes, monkeypatch):
     first, second, _ = nodes
     assert "StepBackup" not in REPEATABLE
