@@ -19,6 +19,7 @@ from broker.features.queues.context import QueueContext
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.values import MQTT_SESSIONS
 from broker.topic.fetching.fetcher import Fetched
+from broker.topic.log.holes import LOST
 from broker.topic.topic import Topic
 from magnetar.abridge import quoted
 from magnetar.entry import parse_prefix
@@ -127,15 +128,20 @@ class Forwarder:
         try:  # an open transaction holds nothing up, since MQTT clients have none
             entries = await fetcher.read(ordinal, READ_BYTES, uncompacted=True)
         except OffsetOutOfRange:
-            start = await fetcher.start_offset()
-            _log.warning(
-                "%s: messages %d to %d were deleted before they reached %s",
-                *(self._topic.name, ordinal, start - 1, JOINED_EXCHANGE),
-            )
-            return [], max(start, ordinal)
+            return [], self._skip(ordinal, await fetcher.start_offset())
+        except LOST as error:
+            end = await self._topic.log.end_of_restored_hole(ordinal, error)
+            return [], self._skip(ordinal, end)
         if entries:
             fetcher.continue_after(entries[-1])
         return entries, fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
+
+    def _skip(self, ordinal: int, end: int) -> int:
+        _log.warning(
+            "%s: messages %d to %d were deleted before they reached %s",
+            *(self._topic.name, ordinal, end - 1, JOINED_EXCHANGE),
+        )
+        return max(end, ordinal)
 
     def _messages(self, fetched: Fetched, first: int) -> Iterator[_Outgoing]:
         """Yield what this cluster's MQTT clients have published, so that nothing comes back."""

@@ -480,6 +480,19 @@ class TopicLog:
         (following,) = await self._without_erased([known.following])
         return replace(known, following=self._checked(following))
 
+    async def end_of_restored_hole(self, ordinal: int, error: MagnetarError) -> int:
+        """Return where the log goes on, if a restored backup lists ledgers that were deleted since.
+
+        Raise the error for any other lost entries, since their bookies may return.
+        """
+        end = self.end_ordinal
+        if not self.gaps.restored_below:
+            raise error
+        hole = await self.hole_after(await self.before_ordinal(ordinal), error)
+        if hole.first.ledger_id >= self.gaps.restored_below:
+            raise error
+        return end if hole.following is None else hole.following.first_ordinal
+
     async def stored_hole_after(self, position: Position, error: MagnetarError) -> Hole:
         """Like `hole_after`, but return the following entry as `next_stored` does."""
         first = self.managed.position_after(position)

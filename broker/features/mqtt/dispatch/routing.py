@@ -25,7 +25,6 @@ from broker.features.mqtt.state.skipped import is_skipped
 from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
-from magnetar.errors import MagnetarError
 from metadata.levels import MQTT_FLEETS
 
 READ_BYTES: Final = 64 << 10
@@ -90,7 +89,8 @@ class Routing:
         except OffsetOutOfRange:
             return [], self._skip_deleted(ordinal, await self._fetcher.start_offset())
         except LOST as error:
-            return [], self._skip_deleted(ordinal, await self._end_of_hole(ordinal, error))
+            end = await self._topic_log.end_of_restored_hole(ordinal, error)
+            return [], self._skip_deleted(ordinal, end)
         if known_from != self._transactions.known_from:  # an abort may have been forgotten
             return await self._read_log(ordinal)
         if entries:
@@ -98,20 +98,6 @@ class Routing:
         end = self._fetcher.after_gap(entries[-1].entry.end_ordinal if entries else ordinal)
         aborted = self._transactions.aborted
         return [one.entry for one in entries if one.entry.first_ordinal not in aborted], end
-
-    async def _end_of_hole(self, ordinal: int, error: MagnetarError) -> int:
-        """Return where the log goes on, if a restored backup lists ledgers that were deleted since.
-
-        Raise the error for any other lost entries, since their bookies may return.
-        """
-        log = self._topic_log
-        end = log.end_ordinal
-        if not log.gaps.restored_below:
-            raise error
-        hole = await log.hole_after(await log.before_ordinal(ordinal), error)
-        if hole.first.ledger_id >= log.gaps.restored_below:
-            raise error
-        return end if hole.following is None else hole.following.first_ordinal
 
     def _skip_deleted(self, ordinal: int, start: int) -> int:
         if start > ordinal and not self._owed.start <= ordinal < self._owed.below:

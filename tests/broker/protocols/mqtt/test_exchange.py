@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
@@ -146,6 +147,25 @@ async def test_the_log_keeps_what_a_full_queue_refuses(empty_cluster, worker, mo
     await worker.consume("full", no_ack=True)
 
     assert {*await worker.bodies(2)} == {b"1", b"2"}
+
+
+async def test_forwarding_goes_on_after_a_ledger_that_a_restore_lacks(empty_cluster, worker):
+    await worker.declare("full", max_length=0, overflow="reject-publish")
+    await worker.bind("full", "amq.topic", "#")
+    device = await empty_cluster.client()
+    await device.publish("a", b"lost")
+    managed = empty_cluster.topic.log.managed
+    await managed.roll()
+    await device.publish("a", b"kept")
+    await device.disconnect()
+    lost, kept = (one.ledger_id for one in managed.record.ledgers)
+    await managed.update_record(lambda x: replace(x, gaps=replace(x.gaps, restored_below=kept)))
+    await empty_cluster.owner.broker.ledgers.delete(lost)
+
+    await empty_cluster.reload("snapshot")
+    await worker.consume("full", no_ack=True)
+
+    assert await worker.bodies(1) == [b"kept"]
 
 
 async def test_doctor_names_the_queue_that_refuses_messages(empty_cluster, worker):
