@@ -66,6 +66,12 @@ objectStore:
 # The same for backups, which by default go to objectStore.
 backupStore: { url: "", endpoint: "", region: "", credentialsSecret: "", existingClaim: "" }
 
+# Runs `magnetar restore` from that store in a job, for a new release with broker.replicas=0.
+restore:
+  enabled: false
+  backup: "" # the id of a backup; if empty, the newest
+  options: [] # such as --peers=drop
+
 # The brokers' service account, for an AWS role. With annotations, such as eks.amazonaws.com/role-arn, the chart creates it,
 # by default as RELEASE-broker. A name alone selects an existing one.
 brokerServiceAccount:

@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 import trustme
 import yaml
+from typer.main import get_command
 
 from demo.ports import LOOPBACK, free_port
 from magnetar import __version__
+from magnetar.cli.app import app
 from tests.deploy.api_server import api_server
 from tests.deploy.clients import connect, consume, numbered, publish, wait_until
 from tests.deploy.compose_file import DEPLOY
@@ -212,6 +214,26 @@ def test_only_the_brokers_get_the_object_stores_and_the_service_account() -> Non
     assert pod["serviceAccountName"] == account["metadata"]["name"] == "demo-broker"
     assert account["metadata"]["annotations"] == {"role": "arn"}
     assert not re.search("STORE|-store|serviceAccountName", str([pods, pods_of("")]))
+
+
+def test_the_restore_job_has_the_stores_of_the_brokers_and_is_none_of_them() -> None:
+    values = (
+        f"{EVERYTHING},restore.enabled=true,restore.backup=b-1,restore.options={{--peers=drop}}"
+    )
+    with pytest.raises(AssertionError, match=r"broker\.replicas=0"):
+        render(values)
+    [job] = of_kind(render(f"{values},broker.replicas=0"), "Job")
+    pod, broker = job["spec"]["template"], pods_of(EVERYTHING)["broker"]
+    [own], [other] = pod["spec"].pop("containers"), broker["spec"].pop("containers")
+
+    assert pod["metadata"]["labels"]["app.kubernetes.io/component"] == "restore"
+    assert pod["spec"] == broker["spec"] | {"restartPolicy": "Never"}
+    assert (own["env"], own["volumeMounts"]) == (other["env"], other["volumeMounts"])
+    name, *arguments = own["args"]
+    options = get_command(app).commands[name].make_context(name, arguments).params
+    assert (options["store"], options["backup_id"]) == ("/backup-store", "b-1")
+    assert (options["peers"], options["tls_key"]) == ("drop", "/tls/tls.key")
+    assert not of_kind(render(EVERYTHING), "Job")
 
 
 def test_a_service_account_without_annotations_is_an_existing_one() -> None:

@@ -44,6 +44,13 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
+      {{- include "magnetar.pod" . }}
+{{- end }}
+
+{{/* The fields of a pod's spec other than its containers, indented for a pod template. */}}
+{{- define "magnetar.pod" }}
+{{- $own := index .Values .role }}
+{{- $labels := include "magnetar.labels" . }}
       enableServiceLinks: false # their variables, such as MAGNETAR_BROKER_PORT, would set options
       automountServiceAccountToken: false
       {{- with include "magnetar.serviceAccount" . }}
