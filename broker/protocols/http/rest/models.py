@@ -346,7 +346,11 @@ class Position(Model):
     Ledger and entry ids of -1 mean the start of the topic, and 9223372036854775807 means its end.
     """
 
-    pulsar_defaults = {"batchSize": ANY_VALUE, "excluded": (False,), "properties": ()}
+    pulsar_defaults = {
+        **dict.fromkeys(("ackSet", "batchSize", "outstandingAcksInSameBatch"), ANY_VALUE),
+        "excluded": (False,),
+        "properties": (),
+    }
 
     ledger_id: Int64
     entry_id: Int64

@@ -116,6 +116,7 @@ async def test_without_a_store_a_request_is_refused_and_a_policy_is_an_error(tmp
         assert await reasons(world) == ["no_store"] * 3
 
 
+@pytest.mark.extended
 async def test_the_command_waits_for_the_owner_and_reports_its_failure() -> None:
     objects = MemoryObjects()
     options = {"object_store": objects, "offload": OFFLOAD_LIMITS}

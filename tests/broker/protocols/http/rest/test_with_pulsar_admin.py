@@ -9,6 +9,7 @@ import pytest
 
 from magnetar import Client
 from tests.broker.protocols.http.rest.world import rest
+from tests.memory_objects import MemoryObjects
 from tests.programs import needs
 
 JAVA = Path(__file__).parent / "java"
@@ -30,6 +31,10 @@ EXPECTED = (
     "names of subscriptions: [a b/c, late, s]",
     "odd topic: persistent://public/default/a+b:c",
     "internal stats of partitions: 3",
+    "offload threshold: 5",
+    "applied offload seconds: 6",
+    "offload lag: 7",
+    "offload status: NOT_RUN",
     "gone: tenant java does not exist; create it, or correct the name",
 )
 
@@ -57,13 +62,17 @@ async def test_its_calls_are_served(tmp_path: Path) -> None:
         "dependency:build-classpath",
         f"-Dmdep.outputFile={libraries}",
     )
-    async with rest() as call, Client(f"magnetar://{call.node.address}") as client:
+    async with (
+        rest(object_store=MemoryObjects()) as call,
+        Client(f"magnetar://{call.node.address}") as client,
+    ):
         await (await client.subscribe("used", "s")).close()
         producer = await client.create_producer("used")
         for text in ("one", "two", "three"):
             await producer.send(text.encode(), properties={"n": text})
         told = await _run(
             "java",
+            "-XX:TieredStopAtLevel=1",
             "-cp",
             libraries.read_text().strip(),
             str(JAVA / "Calls.java"),

@@ -49,10 +49,10 @@ class Rest:
 
 
 @asynccontextmanager
-async def rest(access: AccessSettings | None = None) -> AsyncIterator[Rest]:
+async def rest(access: AccessSettings | None = None, **settings) -> AsyncIterator[Rest]:
     async with (
         machine() as made,
-        made.broker("b1", access=access) as node,
+        made.broker("b1", access=access, **settings) as node,
         aiohttp.ClientSession() as http,
     ):
         yield Rest(node, http)

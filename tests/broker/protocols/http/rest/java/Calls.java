@@ -165,6 +165,18 @@ public class Calls {
         gives("loaded topics", () -> admin.brokerStats().getTopics());
         gives("bookies", () -> admin.bookies().getBookies());
 
+        does("set offload policies", () -> admin.namespaces().setOffloadPolicies(space,
+            OffloadPoliciesImpl.create("filesystem", null, null, null, null, null, null, null,
+                64 << 20, 1 << 20, 5L, 6L, 7L, OffloadedReadPriority.TIERED_STORAGE_FIRST)));
+        gives("offload threshold", () -> admin.namespaces().getOffloadThreshold(space));
+        gives("offload lag", () -> admin.namespaces().getOffloadDeleteLagMs(space));
+        gives("applied offload seconds", () -> admin.topicPolicies().getOffloadPolicies(topic, true)
+            .getManagedLedgerOffloadThresholdInSeconds());
+        does("copy offload policies", () -> admin.namespaces().createNamespace("public/offloading",
+            admin.namespaces().getPolicies(space)));
+        does("remove offload policies", () -> admin.namespaces().removeOffloadPolicies(space));
+        does("offload", () -> admin.topics().triggerOffload(used, admin.topics().getLastMessageId(used)));
+        gives("offload status", () -> admin.topics().offloadStatus(used).getStatus());
         does("truncate", () -> admin.topics().truncate(topic));
         gives("terminate", () -> admin.topics().terminateTopic(topic));
         does("terminate partitions", () -> admin.topics().terminatePartitionedTopic(parted));
