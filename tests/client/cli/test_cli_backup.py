@@ -14,7 +14,7 @@ from broker.node import BrokerNode
 from ledger.backup.manifest import decode_summary, encode_summary
 from magnetar.admin.sync import Backups
 from magnetar.cli.app import app
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, NotOwner
 from magnetar.runtime.folder_store import FolderStore
 from magnetar.runtime.object_store import ObjectStoreError
 from magnetar.sync import THREAD, Client
@@ -71,7 +71,7 @@ def test_a_backup_says_what_it_is_and_how_to_restore_it(site, monkeypatch):
     none = site.run("status")
     assert none.exit_code == 1 and "has made no backup" in none.stderr
 
-    failing_at_first(monkeypatch, ConnectionFailed("the broker restarts"))
+    failing_at_first(monkeypatch, ConnectionFailed("it restarts"), NotOwner("it is stopping"))
     done = site.run()
     first = json.loads(site.run("status", "--json").stdout)["complete"]
     assert done.exit_code == 0 and "reading metadata" in done.stderr

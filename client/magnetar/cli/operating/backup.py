@@ -15,7 +15,13 @@ from magnetar.cli.operating.progress import Progress
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import dump, record, size, when
-from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout, ResourceNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotOwner,
+    OperationTimeout,
+    ResourceNotFound,
+)
 
 if TYPE_CHECKING:
     from magnetar.admin.backup_values import BackupRun
@@ -127,7 +133,7 @@ def _followed(admin: Admin, run: BackupRun, fate: str = "goes on") -> BackupRun:
                 time.sleep(POLL_S)
                 try:
                     run, reached_s = _current(admin, run), time.monotonic()
-                except (ConnectionFailed, OperationTimeout):
+                except (ConnectionFailed, NotOwner, OperationTimeout):
                     if time.monotonic() - reached_s >= RECONNECT_S:
                         raise
     except KeyboardInterrupt:
