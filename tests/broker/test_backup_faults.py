@@ -148,7 +148,7 @@ async def test_reading_many_topics_does_not_block_the_event_loop(made, monkeypat
     record, _ = await TopicRepository(node.session).get((await node.topic()).name)
     for number in range(300):
         await TopicRepository(node.session).create(replace(record, name=f"{TOPIC}{number}"))
-    get, reads, most = EmbeddedSession.get, [], 0
+    get, reads, per_turn = EmbeddedSession.get, [], []
 
     async def counted(self, path):
         reads.append(path)
@@ -159,8 +159,9 @@ async def test_reading_many_topics_does_not_block_the_event_loop(made, monkeypat
     while node.broker.parts.backups.tasks:
         reads.clear()
         await asyncio.sleep(0)
-        most = max(most, len(reads))
-    assert (await ended(node)).topics == 301 and most < 150
+        per_turn.append(len(reads))
+    assert (await ended(node)).topics == 301
+    assert max(per_turn) < 150 and sum(per_turn) < 4 * 301
 
 
 async def test_verification_finds_the_ledgers_that_a_manifest_lacks(made):

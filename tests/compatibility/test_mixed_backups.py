@@ -17,6 +17,7 @@ pytestmark = pytest.mark.slow
 
 def test_both_brokers_refuse_a_backup(old_cluster, tmp_path):
     port, store = free_port(), tmp_path / "store"
+    store.mkdir()
     command = magnetar("broker", "--metadata", old_cluster.metadata_url, f"--port={port}")
     command += ["--id=new", f"--admin-port={free_port()}", f"--backup-store={store}"]
     child = start("new", command, tmp_path / "new.log", tree_environment())
