@@ -14,6 +14,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, fields
 from hashlib import sha256
+from itertools import count
 from typing import Final
 
 from ledger.backup.manifest import (
@@ -40,6 +41,8 @@ MAX_SUMMARY_BYTES: Final = 64 << 10
 READ_BYTES: Final = 4 << 20
 DECODED_BYTES: Final = 32 << 10
 AT_ONCE: Final = 16
+KEYS_PER_TURN: Final = 500
+"""After so many keys, other tasks of the event loop get to run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +154,9 @@ class BackupRepository:
         needed: set[str] = set()
         for summary in kept:
             needed |= {_key(series, kind, summary.backup_id) for kind in ("summaries", "manifests")}
-            for ledger in (await self.read_manifest(summary)).ledgers:
+            for number, ledger in enumerate((await self.read_manifest(summary)).ledgers, 1):
+                if number % KEYS_PER_TURN == 0:
+                    await yield_to_loop()
                 needed |= {
                     self.segment(series, ledger.ledger_id, s.name).key for s in ledger.segments
                 }
@@ -192,7 +197,9 @@ class BackupRepository:
 
     async def _list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         listing = self.objects.list(folder)
-        while True:
+        for number in count(1):
+            if number % KEYS_PER_TURN == 0:
+                await yield_to_loop()
             async with within(self._timeout_s, self.objects):
                 found = await anext(listing, None)
             if found is None:

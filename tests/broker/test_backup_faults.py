@@ -9,6 +9,7 @@ import pytest
 
 from ledger.backup.cut import MAX_PAUSES
 from ledger.backup.participant import CutStep
+from ledger.backup.repository import BackupRepository
 from ledger.backup.verification import Verification
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.object_store import ObjectStoreError
@@ -20,7 +21,7 @@ from tests.broker.backing_up import backed_up, broker, ended, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
 from tests.broker.test_backups import backlog, made, segments, target
 from tests.broker.world import TOPIC, Publisher, until, world
-from tests.memory_objects import flipped
+from tests.memory_objects import MemoryObjects, flipped
 
 __all__ = ["made", "target"]
 
@@ -190,3 +191,12 @@ async def test_verification_finds_the_ledgers_that_a_manifest_lacks(made):
         (f"the cluster had lost ledger {lost}", TOPIC, True),
         (f"the manifest lacks ledger {omitted}", TOPIC, False),
     ]
+
+
+async def test_a_long_listing_does_not_block_the_event_loop():
+    store = MemoryObjects()
+    store.objects = {f"backups/s/ledgers/{number}/0-1-a": b"" for number in range(2_000)}
+    listing, turns = asyncio.create_task(BackupRepository(store, 30).segments("s")), 0
+    while not listing.done():
+        turns += await asyncio.sleep(0, 1)
+    assert len(listing.result()) == 2_000 and turns > 4
