@@ -11,14 +11,13 @@ last restore, so a restored copy of a cluster changes no backup of the original 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from dataclasses import dataclass, fields
 from hashlib import sha256
 from itertools import count
 from typing import Final
 
 from ledger.backup.manifest import (
-    BackedUpLedger,
     Manifest,
     ManifestDecoder,
     Segment,
@@ -129,19 +128,6 @@ class BackupRepository:
         """Check every byte of a segment. Raises ObjectDamaged or ObjectNotFound."""
         index = await self.segment(series, ledger_id, segment.name).verify(segment.size_bytes, pace)
         _check_matches(index, ledger_id, segment)
-
-    async def entries(
-        self, series: str, ledger: BackedUpLedger, pace: Pace = unpaced
-    ) -> AsyncIterator[Sequence[bytes]]:
-        """Yield a ledger's entries, checked. Raises ObjectDamaged or ObjectNotFound."""
-        for segment in ledger.segments:
-            source = self.segment(series, ledger.ledger_id, segment.name)
-            index = await source.read_index(segment.size_bytes)
-            _check_matches(index, ledger.ledger_id, segment)
-            for info in index.blocks:
-                block = await source.read_block(info)
-                await pace(info.size_bytes)
-                yield block.entries()
 
     async def delete_except(
         self, series: str, kept: Collection[Summary], confirm_lock: Callable[[], Awaitable[None]]

@@ -38,6 +38,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.object_store import ObjectNotFound
 from metadata import paths
 from metadata.backups import unfinished_restore
+from metadata.brokers import BrokerRepository
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.ledgers import LedgerRepository
 from metadata.levels import LEVEL
@@ -207,9 +208,17 @@ class Restore:
         self._is_checked = True
 
     async def _begin(self) -> None:
-        self._version = await mark_unfinished(self._store, self._summary.backup_id)
+        version = await mark_unfinished(self._store, self._summary.backup_id)
+        if version == 0 and await self._retried(self._was_used):
+            await delete_settled(self._store, paths.UNFINISHED_RESTORE, version)
+            raise ResourceInUse("a broker or another restore has just used the target; try again")
+        self._version = version
         await self._retried(partial(require_no_broker, self._store))
         await self._retried(self._note_restoration)
+
+    async def _was_used(self) -> bool:
+        """Look again, because the target was not reserved during `check`."""
+        return bool(await self._records.next_id() or await BrokerRepository(self._store).list())
 
     async def _note_restoration(self) -> None:
         """Record the restore once, so that all runs write objects of the same generation."""

@@ -20,6 +20,7 @@ from ledger.backup.restore_checks import read_restorable, require_restorable_int
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.folder_store import FolderStore
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.store import MetadataStore
@@ -55,6 +56,11 @@ class RestoreCommand:
         self._clock = SystemClock()
         self._repository = repository_of(options)
         self.object_store = ObjectStores.of(_object_store(options)).objects
+        # As for brokers: a shared folder that is missing may just not be mounted.
+        if self._data is None and isinstance(self.object_store, FolderStore):
+            folder = self.object_store.location
+            if not os.path.isdir(folder):
+                raise InvalidArgument(f"--object-store {folder} does not exist; mount or create it")
         self.retries = Retries(self._clock, BackupLimits().retry_s)
         self.notes: list[str] = []
         self.restore: Restore | None = None

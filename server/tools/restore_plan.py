@@ -27,7 +27,7 @@ _QUORUMS: Final = ("ack_quorum", "write_quorum", "ensemble_size")
 """In ascending order of their values."""
 _REPLICATION: Final = ("replication_clusters", "active_cluster", "failover_pending")
 _OFFLOADING: Final = ("offload_threshold_bytes", "offload_threshold_ms")
-_TOPIC_POLICIES: Final = "/policies/topics/"
+_TOPIC_POLICIES: Final = f"{paths.TOPIC_POLICIES}/"
 MAX_NAMED: Final = 5
 
 Policies = dict[str, Any]
@@ -186,7 +186,7 @@ class RestorePlan:
                 " --object-store. Until then, all messages stay on the bookies."
             )
         users = [
-            value for path, value in self.nodes.items() if path.startswith("/users/") and value
+            value for path, value in self.nodes.items() if path.startswith(paths.USERS) and value
         ]
         if any(decode_user(value).access_keys for value in users):
             self.notes.append(

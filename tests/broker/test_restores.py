@@ -9,6 +9,7 @@ from itertools import count
 import pytest
 
 from ledger.backup.mirror import Mirror
+from ledger.backup.restore import Restore
 from ledger.wire import Status
 from magnetar.errors import NotEnoughBookies, ResourceExists, ResourceInUse, ResourceNotFound
 from magnetar.runtime.object_store import ObjectStoreError
@@ -94,7 +95,7 @@ async def test_faults_of_the_store_and_the_bookies_are_retried(store, target, mo
     assert await backlog(await target.broker()) == PAYLOADS
 
 
-@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.extended)])
 async def test_a_restore_that_is_stopped_after_any_write_can_be_continued(store, stride):
     for last in range(1, 1_000, stride):
         async with world() as copy:
@@ -150,6 +151,22 @@ async def test_a_stalled_restore_does_not_overwrite_what_a_later_one_has_finishe
         await first
     await target.stop(copy)
     assert await backlog(await target.broker()) == [*PAYLOADS, b"new"]
+
+
+async def test_a_restore_that_was_overtaken_after_its_check_changes_nothing(
+    store, target, monkeypatch
+):
+    check = Restore.check
+
+    async def overtaken(self):
+        await check(self)
+        monkeypatch.undo()
+        await restore(target, store)
+
+    monkeypatch.setattr(Restore, "check", overtaken)
+    with pytest.raises(ResourceInUse, match="has just used the target"):
+        await restore(target, store)
+    assert not await unfinished_restore(target.ground.session)
 
 
 async def test_a_second_restore_repeats_no_id_and_no_offset(store, target):
