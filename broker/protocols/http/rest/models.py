@@ -347,7 +347,9 @@ class Position(Model):
     """
 
     pulsar_defaults = {
-        **dict.fromkeys(("ackSet", "batchSize", "outstandingAcksInSameBatch"), ANY_VALUE),
+        **dict.fromkeys(
+            ("ackSet", "batchSize", "originalBatchSize", "outstandingAcksInSameBatch"), ANY_VALUE
+        ),
         "excluded": (False,),
         "properties": (),
     }

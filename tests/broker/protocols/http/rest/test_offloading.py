@@ -20,7 +20,12 @@ async def test_an_offload_runs_once_at_a_time_and_reports_how_far_it_came(tmp_pa
         assert (await call("GET", f"{TOPIC}/offload"))[1]["status"] == "NOT_RUN"
 
         world.objects.responding.clear()
-        of_java = {**limit, "batchIndex": 0, "batchSize": 1, "outstandingAcksInSameBatch": 0}
+        of_java = {
+            **limit,
+            "batchIndex": 0,
+            "originalBatchSize": 1,
+            "outstandingAcksInSameBatch": 0,
+        }
         assert (await call("PUT", f"{TOPIC}/offload", of_java))[0] == 204
         assert (await call("PUT", f"{TOPIC}/offload", limit))[0] == 409
         assert (await call("GET", f"{TOPIC}/offload"))[1]["status"] == "RUNNING"
