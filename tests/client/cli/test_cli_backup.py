@@ -12,15 +12,17 @@ from typer.testing import CliRunner
 
 from broker.node import BrokerNode
 from ledger.backup.manifest import decode_summary, encode_summary
+from magnetar import Client as AsyncClient
 from magnetar.admin.sync import Backups
 from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed, NotOwner
 from magnetar.runtime.folder_store import FolderStore
 from magnetar.runtime.object_store import ObjectStoreError
 from magnetar.sync import THREAD, Client
-from tests.broker.backing_up import BACKUP_LIMITS, ended
+from tests.broker.backing_up import BACKUP_LIMITS, backed_up, ended
 from tests.broker.machine import machine
 from tests.memory_objects import flipped
+from tests.s3_server import KEYS
 
 
 @dataclass
@@ -138,3 +140,28 @@ def test_list_and_verify_read_the_store_without_a_cluster(site):
     summary.write_bytes(b"{}")
     listed = offline("list", site.folder)
     assert listed.exit_code == 1 and f"summaries/{backup_id}" in listed.stderr
+
+
+@pytest.mark.extended
+def test_a_bucket_is_listed_and_verified_without_showing_its_keys(s3, tmp_path):
+    async def back_up():
+        objects = s3.store(bucket)
+        async with machine() as made, made.broker("b1", object_store=objects) as node:
+            async with AsyncClient(f"magnetar://{node.address}") as client:
+                await (await client.create_producer("orders")).send(b"one")
+            return await backed_up(node)
+
+    bucket, keys = s3.new_bucket(), tmp_path / "keys"
+    keys.write_text(f"aws_access_key_id={KEYS.key_id}\naws_secret_access_key=test-secret\n")
+    made = THREAD.run(back_up())
+    store = [made.location, "--backup-store-endpoint", s3.endpoint]
+    store += ["--backup-store-credentials", keys]
+    for command in ("list", "verify"):
+        done = offline(command, *store)
+        assert done.exit_code == 0 and made.backup_id in done.stdout, done.exception
+
+    s3.on_request = lambda request: ("403 Forbidden", "<Error><Code>AccessDenied</Code></Error>")
+    for command in ("list", "verify"):
+        done = offline(command, *store)
+        assert isinstance(done.exception, ObjectStoreError)
+        assert "test-secret" not in f"{done.output}{done.exception}"
