@@ -199,6 +199,13 @@ class ProcessCluster:
             self._start_node("bookie", name, "--data", str(self.directory / name))
         self._await(names)
 
+    def add_brokers(self, count: int) -> None:
+        names = [f"broker-{len(self._brokers) + number + 1}" for number in range(count)]
+        self._brokers += names
+        for name in names:
+            self._start_node("broker", name)
+        self._await(names)
+
     def stop(self) -> None:
         """Stop every process that this cluster has started: brokers first, metadata last."""
         rank = {**dict.fromkeys(self._brokers, 0), **dict.fromkeys(self._bookies, 1)}
