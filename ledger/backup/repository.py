@@ -116,7 +116,7 @@ class BackupRepository:
     async def segments(self, series: str) -> dict[LedgerId, set[Segment]]:
         """Return the segments that the store has, including those of failed backups."""
         found: defaultdict[LedgerId, set[Segment]] = defaultdict(set)
-        async for one in self._list(folder := f"{FOLDER}/{series}/ledgers"):
+        async for one in self._list(folder := _key(series, "ledgers", "").rstrip("/")):
             number, _, name = one.key.removeprefix(f"{folder}/").partition("/")
             if number.isdecimal() and name:
                 found[LedgerId(int(number))].add(Segment(name, one.size_bytes))
