@@ -59,7 +59,7 @@ def restore(
         ),
     ] = False,
 ) -> None:
-    """Restore a backup into a new standalone or an empty cluster.
+    """Restore a backup into an empty cluster or folder.
 
     A cluster must be initialized, and its bookies must run, but no broker. Offloaded ledgers go to
     --object-store, or without it to the bookies. If interrupted, run the command again. The exit
