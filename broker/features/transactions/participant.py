@@ -128,6 +128,8 @@ class Participant:
             raise refusal
         cursor = acknowledgements.cursor_id(subscription)
         entry_of = partial(acknowledgements.entry_of, self._host.log, subscription)
+        if cumulative is not None:
+            await subscription.until_returned()
         try:
             entries = [await entry_of(one) for one in individual]
             last = None if cumulative is None else await entry_of(cumulative)

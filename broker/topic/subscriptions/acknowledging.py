@@ -23,7 +23,7 @@ from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.topic.state.redelivery import RedeliveryCounts, records_of
 from broker.topic.state.state_records import Acknowledged, StateRecord
 from broker.topic.state.transaction_state import Ranges
-from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.errors import EntryUnknown, InvalidArgument, MagnetarError, MetadataError
 from magnetar.runtime.clock import Clock
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
@@ -97,6 +97,8 @@ class Acknowledging:
         self._ended_by: MagnetarError | None = None
         """The error that stopped all writes, or None."""
         self._tasks: set[asyncio.Task[None]] = set()
+        self._returns: set[asyncio.Task[None]] = set()
+        """The tasks that read the inputs of aborted transactions, to redeliver them."""
 
     @property
     def stalled(self) -> bool:
@@ -141,7 +143,8 @@ class Acknowledging:
             requested.append((self._acknowledge_through, cumulative))
         for acknowledge, position in requested:
             span = self._outcomes.span_of((position.ledger_id, position.entry_id))
-            if span is None or position.append_time_ms:
+            must_wait = self._returns and position is cumulative
+            if span is None or position.append_time_ms or must_wait:
                 unknown.append((acknowledge, position))
                 continue
             try:
@@ -153,11 +156,22 @@ class Acknowledging:
         else:
             self._settle_with(on_done, invalid)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that is cancelled when the subscription closes."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
+
+    def spawn_return(self, work: Coroutine[Any, Any, None]) -> None:
+        """Start to return aborted inputs. Cumulative acknowledgements wait for it (X8)."""
+        self._returns.add(task := self.spawn(work))
+        task.add_done_callback(self._returns.discard)
+
+    async def until_returned(self) -> None:
+        """Wait until the aborted inputs that clients have returned so far are protected."""
+        if self._returns:
+            await asyncio.wait(self._returns)
 
     async def _acknowledge_unknown(
         self,
@@ -173,6 +187,8 @@ class Acknowledging:
         epoch = self._host.epoch
         for acknowledge, position in requested:
             try:
+                if acknowledge == self._acknowledge_through:
+                    await self.until_returned()
                 entry = await self.entry_of(position)
                 if epoch != self._host.epoch:
                     break
@@ -193,6 +209,22 @@ class Acknowledging:
         if not self._host.reads_compacted:
             return None
         return await CompactedLog(self._log).compacted_entry(position)
+
+    async def returned_entry(
+        self, position: MessagePosition, is_needed: Callable[[], bool]
+    ) -> StoredEntry | None:
+        """Read a negatively acknowledged entry, or return None if it is gone or not needed.
+
+        An unavailable entry is read again, because the client gets no response and cannot retry.
+        """
+        while is_needed():
+            try:
+                return await self.entry_of(position)
+            except (EntryUnknown, MetadataError):
+                await self._clock.sleep(self._limits.read_retry_s)
+            except MagnetarError:  # it is lost, or not a message of this topic
+                break
+        return None
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)

@@ -740,6 +740,10 @@ class Subscription:
         """Read the entry at a client's position, or return None if it is deleted."""
         return await self._acknowledging.entry_of(position)
 
+    async def until_returned(self) -> None:
+        """Wait until a cumulative acknowledgement would leave out all returned aborted inputs."""
+        await self._acknowledging.until_returned()
+
     def release_pending(self, entries: Sequence[PendingEntry], floor: int) -> None:
         """Redeliver what an aborted transaction had acknowledged, cumulatively below `floor`."""
         outcomes = self.dispatcher.outcomes
@@ -1026,7 +1030,7 @@ class Subscription:
                 self.dispatcher.outcomes.take_back(session, key, entries[-1].mask, failure)
         if unknown and self.dispatcher.mode.cumulative:
             unknown = unknown[: self._limits.acknowledge_positions]
-            self._acknowledging.spawn(self._return_untracked(entries, unknown, failure))
+            self._acknowledging.spawn_return(self._return_untracked(entries, unknown, failure))
         if entries:
             self.aborts.redelivering(entries)
         self._acknowledging.schedule_flush()
@@ -1037,9 +1041,10 @@ class Subscription:
     ) -> None:
         epoch, entries = self.epoch, []
         for position in positions:
-            with suppress(MagnetarError):  # not a message of this topic, or unreadable now
-                if (entry := await self.entry_of(position)) is not None:
-                    span = entry.first_ordinal, entry.count
+            entry = await self._acknowledging.returned_entry(position, lambda: epoch == self.epoch)
+            if entry is not None:
+                span = entry.first_ordinal, entry.count
+                with suppress(InvalidArgument):
                     if mask := position.mask_of(entry.count) & ~self.cursor.mask(*span):
                         entries.append(PendingEntry(entry.ledger_id, entry.entry_id, *span, mask))
         if self.dispatcher.has_untracked:
@@ -1081,18 +1086,17 @@ class Subscription:
     ) -> None:
         restarts = self.dispatcher.restarts
         for position in positions:
-            try:
-                if self.reads_compacted and self._log.was_trimmed(position.ledger_id):
-                    entry = await CompactedLog(self._log).compacted_entry(position)
-                else:
-                    entry = await self._log.entry_at(position.ledger_id, position.entry_id)
-                if entry is None:
-                    continue
-                mask = position.mask_of(entry.count)
-            except MagnetarError:
-                continue  # not a message of this topic, or unreadable now: it stays unacknowledged
+            entry = await self._acknowledging.returned_entry(
+                position, lambda: restarts == self.dispatcher.restarts
+            )
             if restarts != self.dispatcher.restarts:
                 return  # dispatch restarted, and redelivers them anyway
+            if entry is None:
+                continue
+            try:
+                mask = position.mask_of(entry.count)
+            except InvalidArgument:
+                continue
             mask &= ~self.cursor.mask(entry.first_ordinal, entry.count)
             mask &= ~self.dispatcher.outcomes.tracked_mask((entry.ledger_id, entry.entry_id))
             for part, before in self.counts.split(entry.first_ordinal, mask) if mask else ():

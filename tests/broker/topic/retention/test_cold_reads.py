@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
+from broker.settings import BrokerLimits
 from broker.topic.subscriptions.backlog import clear_backlog
 from ledger.offload.waiting import StoreUnavailable
 from ledger.position import BEFORE_FIRST
-from tenants.policies import BacklogQuotaPolicy, TopicPolicies
+from magnetar.dead_letter import ABORTED_REASON
+from magnetar.errors import EntryUnknown, TransactionConflict
+from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
+from tests.broker.features.transactions.conftest import Transaction
 from tests.broker.offloading import (
     ENTRIES,
+    OFFLOAD_LIMITS,
     PAYLOADS,
     filled,
     moved_to_store,
@@ -19,7 +26,8 @@ from tests.broker.offloading import (
     tiers,
     with_store,
 )
-from tests.broker.world import Publisher, Subscriber, positions_of, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
+from tests.memory_objects import MemoryObjects
 
 KEPT = TopicPolicies()
 FLOOR = ENTRIES + 5
@@ -169,3 +177,54 @@ async def test_a_seek_takes_two_requests_and_a_drain_one_per_block(made):
     while found := await log.read(after, 100, 1 << 20):
         after = found[-1].position
     assert store.counters.read_bytes == log.managed.size_bytes + 4 * len(PAYLOADS)
+
+
+async def untracked(made):
+    """Return a consumer that holds all messages, which are offloaded and no longer tracked."""
+    made.object_store = MemoryObjects()
+    node = await made.broker(
+        policies=TopicPolicies(max_unacked_messages_per_consumer=UNLIMITED),
+        limits=BrokerLimits(in_flight_entries=1, read_retry_s=0.002),
+        offload=OFFLOAD_LIMITS,
+    )
+    subscriber = await Subscriber.open(node)
+    topic = await filled(node)
+    await subscriber.receive(len(PAYLOADS))
+    await moved_to_store(topic)
+    return node, subscriber, positions_of(subscriber.deliveries)
+
+
+async def test_a_negative_acknowledgement_outlasts_an_outage(made):
+    node, subscriber, positions = await untracked(made)
+    made.object_store.down = True
+    subscriber.session.negative([positions[3]])
+    await until(lambda: node.broker.parts.offloading.store.counters.read_errors)
+    await settle()
+
+    made.object_store.down = False
+    assert (await subscriber.receive(len(PAYLOADS) + 1))[-1] == PAYLOADS[3]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+async def test_no_cumulative_acknowledgement_covers_an_unreadable_aborted_input(
+    made, outage, in_transaction
+):
+    node, subscriber, positions = await untracked(made)
+    subscription, last = (await node.topic()).subscription_named("s"), positions[-1]
+    transaction = await Transaction.begin(node) if in_transaction else None
+
+    async def acknowledge():
+        if transaction is None:
+            await subscriber.acknowledge(cumulative=last)
+        else:
+            with suppress(TransactionConflict, EntryUnknown):
+                await transaction.acknowledge(cumulative=last)
+                await transaction.commit()
+
+    outage()
+    subscriber.session.negative([positions[3]], reason=ABORTED_REASON)
+    acknowledging = asyncio.create_task(acknowledge())
+    await settle(2_000)
+    outage(False)
+    await acknowledging
+    assert subscription.cursor.floor <= 3
