@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
+from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.comparison import Comparison
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.replication.layout_order import shape_of
@@ -28,6 +29,8 @@ from broker.topic.state.origin_map import Run, cluster_of, key_after, key_of, pl
 from broker.topic.state.replication_records import PeerCursor, Progress
 from broker.topic.state.replication_state import Watermarks
 from broker.topic.traffic import TrafficCounter
+from ledger.offload.waiting import StoreUnavailable, short_wait
+from ledger.position import Position
 from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.entry import ScheduleMark, SchedulePlace
@@ -38,6 +41,7 @@ from magnetar.errors import (
     PartitionNotFound,
     TopicNotFound,
 )
+from magnetar.ids import EntryId
 from magnetar.links.backoff import Backoff
 from magnetar.wire import broker_pb2 as pb
 from tenants.policies import ReplicationStart
@@ -303,12 +307,22 @@ class Replicator:
         self._advance(Progress(wanted))
         confirmed = self.cursor.confirmed
         if confirmed != self._dated:
-            entry = await log.next_stored(await log.before_ordinal(confirmed.ordinal))
+            entry = await self._entry_near(confirmed.ordinal)
             records = await log.managed.schedule.read_after(confirmed.record, 1, 1)
             times_ms = [decode_schedule_record(one.body).header.append_time_ms for one in records]
             times_ms += [entry.append_time_ms] if entry else []
             self._oldest_ms = min(times_ms, default=0)
             self._dated = confirmed if times_ms else None
+
+    async def _entry_near(self, ordinal: int) -> StoredEntry | None:
+        """Return the entry at an offset or, if the object store is down, its ledger's first."""
+        log = self._replica.log
+        with short_wait():
+            after = await log.before_ordinal(ordinal, exact=False)
+            try:
+                return await log.next_stored(after)
+            except StoreUnavailable:
+                return await log.next_stored(Position(after.ledger_id, EntryId(-1)))
 
     async def check_missed(self) -> None:
         """Check whether the schedule has a delayed message that the peer's schedule lacks."""

@@ -21,6 +21,7 @@ from broker.topic.schedule.records import Cancelled, decode_schedule_record
 from broker.topic.state.origin_map import HERE, OriginLedger
 from broker.topic.state.replication_records import Progress
 from ledger.log_entry import LogEntry
+from ledger.offload.waiting import short_wait
 from magnetar.entry import parse_header
 from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
@@ -222,7 +223,9 @@ class Sender:
             self._rate = Rate(limit, self._clock.monotonic_s())
         if self._sent.ordinal < self._cursor.ordinal:  # at first, and after a quota dropped some
             self._sent = self._sent._replace(ordinal=self._cursor.ordinal)
-            self._reader.seek(await self._replica.log.before_ordinal(self._sent.ordinal))
+            with short_wait():  # only the reader waits for the object store
+                after = await self._replica.log.before_ordinal(self._sent.ordinal, exact=False)
+            self._reader.seek(after)
         before = self._sent
         frame, pending = pb.ReplicateRequest(), PendingFrame(self._clock.monotonic_s(), before)
         await self._add_records(frame, pending)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -19,6 +20,7 @@ from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
 from broker.topic.state.replication_records import BacklogDropped, SubscriptionShared
 from broker.topic.state.replication_state import Watermarks, held_records
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.offload.waiting import StoreUnavailable, limited_wait
 from magnetar.concurrency.shielded import shield
 from magnetar.wire import broker_pb2 as pb
 from metadata.levels import REPLICATION
@@ -507,6 +509,14 @@ class SharedSubscriptions:
         subscription = self._subscriptions.get(update.name)
         if subscription is None or update.name not in self:
             return
+        # The peer's messages must not wait for a count. Without it, a message gets more attempts.
+        with suppress(StoreUnavailable), limited_wait():
+            await self._raise_counts(subscription, update)
+        await subscription.flushed()
+
+    async def _raise_counts(
+        self, subscription: Subscription, update: pb.SubscriptionUpdate
+    ) -> None:
         failures = sorted(
             (run.first, mask & full_mask(run.length), failed.redelivery_count)
             for failed in update.failed
@@ -524,7 +534,6 @@ class SharedSubscriptions:
                 inside = (mask >> shift if shift > 0 else mask << -shift) & full_mask(entry.count)
                 subscription.counts.raise_to(entry.first_ordinal, inside, count)
                 mask &= ~full_mask(min(entry.end_ordinal - first, mask.bit_length()))
-        await subscription.flushed()
 
     async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:
         """Return log entries, starting with the entry that contains the message offset `ordinal`.
