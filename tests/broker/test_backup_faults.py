@@ -200,3 +200,21 @@ async def test_a_long_listing_does_not_block_the_event_loop():
     while not listing.done():
         turns += await asyncio.sleep(0, 1)
     assert len(listing.result()) == 2_000 and turns > 4
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_backup_copies_again_what_was_cut_short_or_deleted(is_deleted):
+    async with world() as made, world() as target:
+        node = await broker(made)
+        await filled(node)
+        await backed_up(node)
+        objects = made.object_store.objects
+        for key in segments(made.object_store):
+            content = objects.pop(key)
+            if not is_deleted:
+                objects[key] = content[:-1]
+
+        assert (await backed_up(node, keep=1)).state is BackupState.COMPLETE
+        await restore(target, made.object_store)
+        assert await backlog(await target.broker()) == PAYLOADS
