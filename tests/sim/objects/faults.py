@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from tests.sim.config import PlannedFault
-from tests.sim.disk_faults import Undo, nothing
+from tests.sim.disk_faults import RECHECK_S, Undo, nothing
 from tests.sim.network import Host
 from tests.sim.objects.store import DENYING, DOWN, FULL, SLOW_LISTING, UNRELIABLE, WRONG_BYTES
 from tests.sim.store import STORE_HOST
@@ -54,13 +54,20 @@ class ObjectFaults:
     def _wrong_bytes(self) -> Undo:
         return self._objects_are(WRONG_BYTES)
 
-    def _damage_object(self) -> Undo | None:
-        """Damage an object between its first and its second check."""
-        offloads = self._world.offloads
-        if not (keys := offloads.awaiting_second_check()):
-            return None
-        offloads.service.damage(self._chance.choice(keys))
-        return nothing
+    def _damage_object(self) -> Undo:
+        """Damage the next object that is between its first and its second check."""
+        offloads, over = self._world.offloads, []
+
+        def strike() -> None:
+            if over:
+                return
+            if keys := offloads.awaiting_second_check():
+                offloads.service.damage(self._chance.choice(keys))
+            else:
+                self._world.loop.after(RECHECK_S, strike)
+
+        strike()
+        return lambda: over.append(True)
 
     def _back_up(self) -> Undo | None:
         return nothing if self._world.backups.start(self._chance.choice((0, 1, 2))) else None
