@@ -2056,6 +2056,7 @@ CATALOG: tuple[Mutant, ...] = (
             "                if self._offloading is not None:\n"
             "                    self._offloading.cleaner.removed([info.ledger_id])\n",
         ),
+        workload="compaction",
     ),
     _with_store(
         "offload_sweep_reads_topics_first",
@@ -2070,6 +2071,7 @@ CATALOG: tuple[Mutant, ...] = (
             "async for topic in all_topics(metadata):",
             "for topic in topics:",
         ),
+        workload="pulsar",
     ),
     _with_store(
         "offload_sweep_deletes_running_upload",
@@ -2130,6 +2132,17 @@ CATALOG: tuple[Mutant, ...] = (
         "backup_reuses_damaged_segment",
         "B3: what a failed backup has uploaded is reused without a check",
         ("ledger/backup/copier.py", "await self._is_whole(ledger, one)", "True"),
+        workload="compaction",
+    ),
+    _with_store(
+        "backup_manifest_not_read_back",
+        "B3: a backup is complete although its manifest was damaged on its way",
+        (
+            "ledger/backup/repository.py",
+            "await self._read_checked(key, len(content), checksum)",
+            "pass",
+        ),
+        workload="compaction",
     ),
     _with_store(
         "backup_summary_deleted_last",
