@@ -31,8 +31,11 @@ EMPHASES = (0.2, 1, 1, 3)
 """Each seed multiplies each weight by one of these, so that rare steps meet in some seeds."""
 CHECK_CHANCE = 0.12
 """How often a step is followed by a check. That loads the topics, which can hide a fault."""
-NEW_CLUSTER_CHANCE = 0.7
-"""How often the steps are followed by a backup and its restore, if they included none."""
+NEW_CLUSTER_CHANCES = {1: 0.8, 2: 0.3}
+"""How often the steps are followed by a backup and its restore, if they included none.
+
+It depends on the number of sites, because a restore beside a peer takes much longer.
+"""
 STEP_TIMEOUT_FACTOR = 5
 """A step counts as hung after this many times `TIMEOUT_S`."""
 
@@ -95,7 +98,7 @@ async def run_seed(
             if Random(f"{seed} {index} check").random() < CHECK_CHANCE:
                 await perform("    check", _check(world))
         world.random = Random(f"{seed} new cluster")
-        if "restore" not in without and world.chance(NEW_CLUSTER_CHANCE):
+        if "restore" not in without and world.chance(NEW_CLUSTER_CHANCES[len(world.sites)]):
             await perform("    new cluster", move_to_new_cluster(world))
         world.random = Random(f"{seed} end")
         await perform("    end", _finish(world))

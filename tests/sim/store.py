@@ -201,6 +201,8 @@ class MetadataService:
         self.applied_unanswered = 0
         self.on_request: Callable[[str, str, tuple[Any, ...]], None] | None = None
         self.on_reply: Callable[[str, str, tuple[Any, ...]], None] | None = None
+        self.loses: Callable[[str, tuple[Any, ...]], bool] = lambda _method, _arguments: False
+        """Returns whether a request that arrives is lost, in addition to the random losses."""
         loop.after(self.times.session_timeout_s / 4, self._tick)
 
     def connect(self, host: Host) -> SimStore:
@@ -272,6 +274,7 @@ class MetadataService:
 
         def apply() -> None:
             lost = store.lagging is not None and method not in ("get", "children")
+            lost = lost or self.loses(method, arguments)
             if lost or not self.reachable(store.host) or chance.random() < times.loss_chance / 2:
                 lose()
                 return

@@ -32,6 +32,8 @@ class OffloadPlan:
     """The start as a share of the fault phase, the kind, and the duration in seconds."""
     long_outage_s: float | None
     """The start of an outage that lasts until all messages are published."""
+    loses_trims: bool
+    """Whether half of the writes that remove an offloaded ledger from its topic are lost."""
     backup_limits: BackupLimits | None
     """None if no backups are taken. Their starts are among the `faults`."""
 
@@ -74,5 +76,6 @@ def draw_offloading(seed: int) -> OffloadPlan | None:
         delay_max_s=chance.choice((0.002, 0.01, 0.04)),
         faults=faults,
         long_outage_s=chance.uniform(1.0, 3.0) if chance.random() < 0.15 else None,
+        loses_trims=chance.random() < 0.2,
         backup_limits=backup_limits,
     )

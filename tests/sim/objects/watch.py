@@ -19,6 +19,7 @@ from ledger.position import Position
 from magnetar.errors import MagnetarError
 from metadata import paths
 from metadata.offloads import decode_object_store
+from metadata.partitioned_topics import decode_any_topic
 from metadata.restorations import decode_restorations
 from metadata.topics import LedgerInfo, TopicRecord
 from tests.sim.loop import SimulationError
@@ -55,6 +56,8 @@ class OffloadWatch:
         self.service.delay_max_s = plan.delay_max_s
         self.service.observers.append(self._object_changed)
         world.audit.on_topic = self._topic_changed
+        if plan.loses_trims:
+            world.service.loses = lambda *request: self._is_trim(*request) and chance.random() < 0.5
         self._ever_named: set[str] = set()
         self._inherited: set[str] = set()
         """The objects from before the last restore, which may be unclaimed (O8)."""
@@ -116,6 +119,16 @@ class OffloadWatch:
         restorations = self._stored(paths.RESTORATIONS, decode_restorations)
         name = key.rpartition("/")[2].removeprefix("marker-")
         return name.startswith(f"{restorations.end if restorations else 0:x}-")
+
+    def _is_trim(self, method: str, arguments: tuple) -> bool:
+        """Return whether a request before the heal removes an offloaded ledger from its topic."""
+        if self._world.healed or method != "put" or not arguments[0].startswith("/topics/"):
+            return False
+        after = decode_any_topic(arguments[1])
+        if (before := self._world.audit.topics.get(after.name)) is None:
+            return False
+        count = max(getattr(after, "trimmed_ledgers", 0) - before.trimmed_ledgers, 0)
+        return any(info.offload for info in before.ledgers[:count])
 
     def awaiting_second_check(self) -> list[str]:
         """Return the keys of the objects that no broker has begun to check again."""
