@@ -63,6 +63,8 @@ async def object_store_outage(world: World, site: Site) -> None:
     await check_readable(world)
     await world.admin.topics.offload(full(topic))
     await _until_offloaded(world, topic)
+    if world.current_sites == world.sites:
+        await _free_bookies(world, topic)
     store.down = True
     try:
         number, crash = world.random.choice(site.brokers), world.chance(0.5)
@@ -81,6 +83,17 @@ async def object_store_outage(world: World, site: Site) -> None:
     await _until_offloaded(world, topic)
     await check_all(world)
     await check_readable(world)
+
+
+async def _free_bookies(world: World, topic: Topic) -> None:
+    await world.admin.policies.set({"offload_deletion_lag_ms": 0}, namespace=NAMESPACE)
+
+    async def is_freed() -> bool:
+        await world.active.maintain(full(topic))
+        state = (await world.admin.topics.stats(full(topic))).offload
+        return state is None or not state.both_tiers_bytes
+
+    await until(is_freed, f"the bookies have deleted the offloaded ledgers of {topic}")
 
 
 async def _search(world: World, topic: Topic) -> None:
