@@ -6,7 +6,7 @@ import os
 import secrets
 import shutil
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -35,7 +35,7 @@ from server.tools.stored_backups import chosen_backup, repository_of
 
 FIRST_RETRY_S: Final = 3.0
 """For how long the first request to the store is retried, where an error is often a mistake."""
-_ALLOWED_FILES: Final = frozenset({"lost+found", "secrets.key"})
+_ALLOWED_FILES: Final = frozenset({"lost+found", "metadata", "secrets.key"})
 
 Backup = tuple[Summary, Manifest]
 
@@ -113,24 +113,27 @@ class RestoreCommand:
     ) -> AsyncIterator[tuple[Cluster, RestorePlan]]:
         """Run the folder's metadata and bookie. The folder is created only after all checks."""
         plan = self._plan(manifest, 1, {}, False)
-        if not (data / "metadata").is_dir():
+        if not (data / "metadata" / "CURRENT").exists():  # it has no database
             for name in sorted({*(os.listdir(data) if data.exists() else ())} - _ALLOWED_FILES):
                 raise ResourceExists(f"{data} is not empty: it has {name}; use an empty folder")
             self._require_space(data, manifest)
-            (data / "metadata").mkdir(parents=True)
+            (data / "metadata").mkdir(parents=True, exist_ok=True)
         async with AsyncExitStack() as stack:
             embedded = EmbeddedStore.open(data / "metadata", self._clock, end_process)
             stack.push_async_callback(embedded.close)
             store = embedded.open_session()
-            with suppress(NotFound):  # of the cluster's record, in a new folder
-                if not (is_resumed := await require_restorable_into(store, summary.backup_id)):
+            try:
+                is_resumed = await require_restorable_into(store, summary.backup_id)
+            except NotFound:  # of the cluster's record, in a new folder
+                await mark_unfinished(store, summary.backup_id)
+            else:
+                if not is_resumed:
                     self._require_space(data, manifest)
                 plan = self._plan(manifest, 1, await _policies(store), is_resumed)
-            await mark_unfinished(store, summary.backup_id)
             await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=self._clock)
+            await stack.enter_async_context(running_only_bookie(data, store))
             # Copies of the restored folder must not share their objects and their backups.
             renew_identity(data)
-            await stack.enter_async_context(running_only_bookie(data, store))
             yield await stack.enter_async_context(connected_to(store)), plan
 
     def _require_space(self, data: Path, manifest: Manifest) -> None:

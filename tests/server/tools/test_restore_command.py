@@ -2,6 +2,7 @@
 
 import json
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -219,6 +220,35 @@ def test_a_refused_restore_leaves_the_folder_as_it_was(original, tmp_path):
     (tmp_path / "notes").touch()
     assert "it has notes" in refuse("restore", original.store, backup, "--data", tmp_path)
     assert [*tmp_path.iterdir()] == [tmp_path / "notes"]
+
+
+def test_a_folder_that_has_lost_its_metadata_is_refused_as_it_is(original, standalone):  # noqa: F811
+    backup = min(one.name for one in original.store.glob("backups/*/summaries/*"))
+    arguments = ("restore", original.store, backup, "--data", data := standalone.data)
+    standalone.start()
+    standalone.kill()
+    shutil.rmtree(data / "metadata")
+    (data / "metadata").mkdir()
+    before = files(data)
+    assert "it has bookie" in refuse(*arguments)
+    assert files(data) == before
+
+    ports = ("--port", standalone.port, "--admin-port", standalone.admin_port)
+    assert not refuses_to_start("standalone", "--data", data, *ports)  # creates another cluster
+    assert "belongs to bookie" in refuse(*arguments)
+    assert not refuses_to_start("standalone", "--data", data, *ports)
+
+
+def test_a_folder_of_an_unused_standalone_can_be_restored_into(original, standalone):  # noqa: F811
+    backup = min(one.name for one in original.store.glob("backups/*/summaries/*"))
+    standalone.start()
+    standalone.kill()
+    killed_restore(100, original.store, backup, "--data", standalone.data)
+    ports = ("--port", standalone.port, "--admin-port", standalone.admin_port)
+    assert refuses_to_start("standalone", "--data", standalone.data, *ports)
+    succeed("restore", original.store, backup, "--data", standalone.data)
+    standalone.start()
+    check_messages(standalone.url, original)
 
 
 def test_a_copy_contacts_the_peers_only_if_they_are_kept(standalone, tmp_path):  # noqa: F811
