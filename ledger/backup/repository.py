@@ -140,7 +140,7 @@ class BackupRepository:
         needed: set[str] = set()
         for summary in kept:
             needed |= {_key(series, kind, summary.backup_id) for kind in ("summaries", "manifests")}
-            for number, ledger in enumerate((await self.read_manifest(summary)).ledgers, 1):
+            for number, ledger in enumerate((await self._read_kept(summary)).ledgers, 1):
                 if number % KEYS_PER_TURN == 0:
                     await yield_to_loop()
                 needed |= {
@@ -160,6 +160,15 @@ class BackupRepository:
         """Delete an object that no backup needs."""
         async with within(self._timeout_s, self.objects):
             await self.objects.delete(key)
+
+    async def _read_kept(self, summary: Summary) -> Manifest:
+        try:
+            return await self.read_manifest(summary)
+        except (ObjectDamaged, ObjectNotFound) as error:
+            key = _key(summary.series, "summaries", summary.backup_id)
+            raise ObjectDamaged(
+                f"backup {summary.backup_id} is damaged: {error}; delete {key} to give it up"
+            ) from error
 
     async def _write_checked(self, key: str, content: bytes) -> tuple[int, str]:
         async with within(self._timeout_s * (1 + len(content) // READ_BYTES), self.objects):

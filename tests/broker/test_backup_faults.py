@@ -72,6 +72,20 @@ async def test_deleting_old_backups_breaks_no_kept_one(made):
             assert await backlog(await other.broker()) == kept[oldest]
 
 
+async def test_a_damaged_backup_that_is_to_be_kept_is_named_with_the_remedy(made):
+    node, store = await broker(made, retry_s=0.005), made.object_store
+    await backed_up(node)
+    damaged = (await backed_up(node)).backup_id
+    folder = f"backups/{await node.broker.parts.backups.series()}"
+    await store.delete(f"{folder}/manifests/{damaged}")
+
+    result = await backed_up(node, keep=2)
+    assert (result.state, result.deleted_backups) == (BackupState.COMPLETE, 0)
+    assert f"delete {folder}/summaries/{damaged} to give it up" in result.error
+    await store.delete(f"{folder}/summaries/{damaged}")
+    assert (await backed_up(node, keep=2)).deleted_backups == 1
+
+
 async def test_a_backup_stays_complete_if_its_broker_dies_while_it_deletes(made, monkeypatch):
     monkeypatch.setattr("ledger.backup.runner.PROGRESS_INTERVAL_S", 0.001)
     node, other = await broker(made), await broker(made, "b2")
