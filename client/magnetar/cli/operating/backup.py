@@ -14,7 +14,7 @@ from magnetar.cli.operating.backup_store import list_backups, verify
 from magnetar.cli.operating.progress import Progress
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
-from magnetar.cli.printing import dump, record, size, when
+from magnetar.cli.printing import counted, dump, record, size, when
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -182,7 +182,7 @@ def _print(run: BackupRun) -> None:
         values |= {
             "moment": when(run.moment_ms),
             "pause": f"{run.paused_ms:,} ms",
-            "contents": f"{run.topics:,} topics and partitions, {run.ledgers:,} ledgers",
+            "contents": f"{counted(run.topics, 'topic')}, {counted(run.ledgers, 'ledger')}",
             "size": size(run.size_bytes),
             "uploaded": size(run.uploaded_bytes),
             "deleted": f"{run.deleted_backups:,} older" if run.deleted_backups else "",

@@ -11,7 +11,7 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.progress import Progress
-from magnetar.cli.operating.store_options import STORE_OPTIONS
+from magnetar.cli.operating.store_options import ARGUMENT_OPTIONS, BackupStore, without_secret
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, dump, line, size, table, when
@@ -23,10 +23,9 @@ if TYPE_CHECKING:
     from magnetar.admin.backup_values import BackupList
 
 POLL_S: Final = 0.1
-_DETAILS: Final = [one for one in STORE_OPTIONS if one.name != "backup_store"]
 
 
-@with_options(*_DETAILS)
+@with_options(*ARGUMENT_OPTIONS)
 @with_json_switch
 def list_backups(
     context: typer.Context,
@@ -35,6 +34,7 @@ def list_backups(
         typer.Argument(
             help="Folder or s3://BUCKET/PREFIX to read. Default: ask a broker for its cluster's.",
             show_default=False,
+            callback=without_secret,
         ),
     ] = "",
     output: OutputFormat = Format.TABLE,
@@ -55,7 +55,7 @@ def list_backups(
             context.fail("Give STORE or --url, not both.")
         found = _stored(context)
     else:
-        for name in (one.name for one in _DETAILS if one.name in given):
+        for name in (one.name for one in ARGUMENT_OPTIONS if one.name in given):
             context.fail(f"--{name.replace('_', '-')} needs STORE.")
         with connected(url) as client:
             found = client.admin.backups.list()
@@ -95,13 +95,11 @@ def _stored(context: typer.Context) -> BackupList:
     return asyncio.run(run())
 
 
-@with_options(*_DETAILS)
+@with_options(*ARGUMENT_OPTIONS)
 @with_json_switch
 def verify(
     context: typer.Context,
-    store: Annotated[
-        str, typer.Argument(help="Folder or s3://BUCKET/PREFIX that the backups were written to.")
-    ],
+    store: BackupStore,
     backup_id: Annotated[str, typer.Argument(help="Backup to check. Default: the newest.")] = "",
     output: OutputFormat = Format.TABLE,
 ) -> None:

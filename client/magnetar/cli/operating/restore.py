@@ -13,7 +13,7 @@ from magnetar.cli.operating.cluster_tools import with_credentials
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.progress import Progress
 from magnetar.cli.operating.servers import MetadataUrl
-from magnetar.cli.operating.store_options import STORE_OPTIONS
+from magnetar.cli.operating.store_options import ARGUMENT_OPTIONS, BackupStore
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, line, size, when
 from magnetar.cli.server_packages import load_server_packages
@@ -31,13 +31,11 @@ class Peers(StrEnum):
     DROP = "drop"
 
 
-@with_options(*(one for one in STORE_OPTIONS if one.name != "backup_store"))
+@with_options(*ARGUMENT_OPTIONS)
 @with_credentials
 def restore(
     context: typer.Context,
-    store: Annotated[
-        str, typer.Argument(help="Folder or s3://BUCKET/PREFIX that the backups were written to.")
-    ],
+    store: BackupStore,
     backup_id: Annotated[str, typer.Argument(help="Backup to restore. Default: the newest.")] = "",
     data: Annotated[
         Path | None,

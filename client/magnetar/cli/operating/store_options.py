@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import inspect
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 
 from magnetar.cli.operating.option_groups import option
 
 
-def _without_secret(value: str) -> str:
+def without_secret(value: str) -> str:
     """Refuse a URL with a login or a query, which logs and `config show` would print."""
     if "://" in value and not value.startswith("file://") and {"@", "?"} & {*value}:
         raise typer.BadParameter(
@@ -19,24 +19,26 @@ def _without_secret(value: str) -> str:
     return value
 
 
-def _options(store: str, meaning: str) -> tuple[inspect.Parameter, ...]:
+def _options(store: str, meaning: str, named: str = "") -> tuple[inspect.Parameter, ...]:
+    named = named or f"--{store}"
+
     def one(suffix: str, metavar: str, text: str) -> inspect.Parameter:
         name = f"{store}{suffix}"
         variable = f"MAGNETAR_{name}".upper().replace("-", "_")
         return option(
-            name, str, "", metavar=metavar, help=text, envvar=variable, callback=_without_secret
+            name, str, "", metavar=metavar, help=text, envvar=variable, callback=without_secret
         )
 
     return (
         one("", "FOLDER|URL", meaning),
-        one("-endpoint", "URL", f"S3-compatible server of --{store}, if it is not AWS."),
-        one("-region", "NAME", f"Region of the bucket of --{store}."),
+        one("-endpoint", "URL", f"S3-compatible server of {named}, if it is not AWS."),
+        one("-region", "NAME", f"Region of the bucket of {named}."),
         one(
             "-credentials",
             "FILE",
-            f"File with aws_access_key_id and aws_secret_access_key for --{store}.",
+            f"File with aws_access_key_id and aws_secret_access_key for {named}.",
         ),
-        one("-trust-certs", "FILE", f"Additional certificate authorities for --{store}."),
+        one("-trust-certs", "FILE", f"Additional certificate authorities for {named}."),
     )
 
 
@@ -48,3 +50,12 @@ STORE_OPTIONS: Final = (
     *OBJECT_STORE_OPTIONS,
     *_options("backup-store", "Folder or s3://BUCKET/PREFIX for backups. Default: --object-store."),
 )
+ARGUMENT_OPTIONS: Final = (*OBJECT_STORE_OPTIONS, *_options("backup-store", "", "STORE")[1:])
+"""For commands whose argument STORE takes the place of --backup-store."""
+BackupStore = Annotated[
+    str,
+    typer.Argument(
+        help="Folder or s3://BUCKET/PREFIX that the backups were written to.",
+        callback=without_secret,
+    ),
+]
