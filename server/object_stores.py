@@ -90,6 +90,8 @@ def _create(folder: Path) -> None:
         for missing in [one for one in (*reversed(folder.parents), folder) if not one.is_dir()]:
             missing.mkdir(exist_ok=True)
             sync_folder(missing.parent)
+            if missing == folder:  # after the first start, this shows a typo or a missing mount
+                _log.info("created %s as a new, empty store", folder)
     except OSError as error:
         _log.warning("cannot create %s, so nothing can be stored there: %s", folder, error.strerror)
 

@@ -32,6 +32,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.file_disk import FileDisk, write_durably
+from magnetar.runtime.folder_store import FolderStore
 from magnetar.runtime.network import Address, Network
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls
@@ -373,6 +374,16 @@ async def _note_restore(data: Path, store: MetadataStore, clock: Clock) -> None:
     renew_identity(data)
 
 
+def _warn_of_backups_in(data: Path, stores: ObjectStores) -> None:
+    folder = Path(stores.backups.location) if isinstance(stores.backups, FolderStore) else None
+    if folder is not None and folder.resolve().is_relative_to(data.resolve()):
+        _log.warning(
+            "backups go to %s, so they would be lost with the data folder; give a --backup-store"
+            " outside it",
+            folder,
+        )
+
+
 def _with_secrets_key(security: Security, data: Path) -> Security:
     """Make a file in the data folder the default of `--secrets-key`, and create it if necessary."""
     if security.access.secrets_key:
@@ -420,6 +431,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         store = embedded.open_session()
         await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)
         await _note_restore(settings.data, store, clock)
+        _warn_of_backups_in(settings.data, settings.stores)
         broker = Broker(
             metadata_url="",
             session_timeout_s=0,

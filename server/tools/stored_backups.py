@@ -42,6 +42,7 @@ def chosen_backup(listing: Listing, backup_id: str, location: str) -> Summary:
     if len(newest) > 1:
         found = ", ".join(f"{one.backup_id} of {series}" for series, one in sorted(newest.items()))
         raise InvalidArgument(
-            f"{location} has the backups of several clusters, so name one; their newest are {found}"
+            f"{location} has the backups of several clusters, or from before and after a restore;"
+            f" add a backup's id to the command. The newest are {found}"
         )
     return next(iter(newest.values()))

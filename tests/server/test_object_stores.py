@@ -204,6 +204,13 @@ def test_a_profile_of_aws_selects_keys_and_no_variable_selects_a_role(tmp_path):
         key_source("", {"AWS_ACCESS_KEY_ID": "ID"})
 
 
+@pytest.mark.parametrize("command", ["restore", "backup list", "backup verify"])
+def test_a_store_argument_with_a_login_is_refused_without_printing_it(command):
+    result = CliRunner().invoke(app, [*command.split(), "s3://id:hidden@bucket/prefix"])
+    assert result.exit_code == 2 and "credentials file" in result.output
+    assert "hidden" not in result.output
+
+
 def test_config_show_has_the_stores_but_no_secret(tmp_path):
     file = tmp_path / "magnetar.toml"
     file.write_text(f'[broker]\nobject-store-credentials = "{keys_file(tmp_path)}"\n')
@@ -268,6 +275,12 @@ async def test_a_standalone_offloads_and_reads_a_topic(kind, request, tmp_path, 
 
 @pytest.mark.extended
 def test_one_option_makes_a_standalone_create_its_folder(standalone, tmp_path):
-    standalone.start("--object-store", str(tmp_path / "new" / "objects"))
+    printed = standalone.start("--object-store", str(folder := tmp_path / "new" / "objects"))
 
-    assert (tmp_path / "new" / "objects").is_dir()
+    assert folder.is_dir() and f"created {folder} as a new" in printed
+    assert "would be lost" not in printed
+
+
+@pytest.mark.extended
+def test_a_standalone_warns_of_backups_in_its_data_folder(standalone):
+    assert "would be lost" in standalone.start("--object-store", str(standalone.data / "objects"))
