@@ -44,8 +44,14 @@ class ObjectStores:
         object store. Raises InvalidArgument.
         """
         details = _details(options, "object_store")
-        objects = _open("--object-store", options.get("object_store", ""), details, create_folders)
         location, own = options.get("backup_store", ""), _details(options, "backup_store")
+        if details and _is_bucket(location) and not options.get("object_store"):
+            name = next(iter(details)).replace("_", "-")
+            raise InvalidArgument(
+                f"--object-store-{name} needs --object-store; for the bucket with the backups, use"
+                f" --backup-store-{name}"
+            )
+        objects = _open("--object-store", options.get("object_store", ""), details, create_folders)
         if _is_bucket(location) and "endpoint" not in own:
             own = details | own
         return cls(objects, _open("--backup-store", location, own, create_folders) or objects)

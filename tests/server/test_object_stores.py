@@ -81,6 +81,7 @@ def test_a_folder_is_a_path_or_a_url_and_is_created_on_request(form, tmp_path, m
         ({"object_store_credentials": "/missing"}, "cannot read /missing"),
         ({"object_store_trust_certs": "/dev/null"}, "has no certificate"),
         ({"backup_store_region": "eu"}, "--backup-store-region needs --backup-store s3://"),
+        ({"object_store": "", "backup_store": "s3://b"}, "use --backup-store-endpoint"),
         (
             {"backup_store": "s3://b", "backup_store_endpoint": "http://127.0.0.1:2"},
             "needs access keys; give --backup-store-credentials",
