@@ -126,7 +126,7 @@ def offloaded_only(manifest: Manifest) -> set[LedgerId]:
 
 
 class Restore:
-    """One restore of a manifest from `read_restorable`.
+    """One restore of a manifest from `read_restorable` or `read_intact`.
 
     If it is interrupted, no broker starts until it was run again.
     """
@@ -260,7 +260,9 @@ class Restore:
             await for_each(lambda path: self._retried(partial(write, path)), level, AT_ONCE)
 
     async def _restore(self, ledger: BackedUpLedger) -> None:
-        if not ledger.lost:  # or else its topic reports the same loss as before
+        if ledger.lost:
+            await self._retried(partial(self._leave_out, ledger))
+        else:
             write = self._to_store if ledger.ledger_id in self._for_store else self._to_bookies
             await self._retried(partial(write, ledger))
         self._read_bytes.pop(ledger.ledger_id, None)
@@ -284,6 +286,21 @@ class Restore:
             return (await self._records.get(ledger.ledger_id))[0].last_entry + 1
         except LedgerNotFound:
             return None
+
+    async def _leave_out(self, ledger: BackedUpLedger) -> None:
+        """Leave a lost ledger without a record, so that its topic reports the loss.
+
+        A log's damaged open ledger becomes empty instead, or its topic would not load.
+        """
+        stored = await self._stored_entries(ledger)
+        if not ledger.entries or stored == ledger.entries:
+            return
+        record, _ = await TopicRepository(self._store, lambda: LEVEL).get(ledger.topic)
+        if (info := record.ledger(ledger.ledger_id)) is not None and info.entries < 0:
+            await self._to_bookies(replace(ledger, entries=0))
+        elif stored is not None:  # an earlier run has left it closed and empty
+            await self._confirm()
+            await self._records.delete(ledger.ledger_id)
 
     async def _to_bookies(self, ledger: BackedUpLedger) -> None:
         if await self._stored_entries(ledger) != ledger.entries:

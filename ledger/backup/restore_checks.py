@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from ledger.backup.manifest import Manifest, Summary
 from ledger.backup.mirror import Mirror
 from ledger.backup.repository import BackupRepository
+from ledger.backup.verification import Verification
 from magnetar.errors import (
     NotEnoughBookies,
     NotSupported,
@@ -47,10 +49,21 @@ async def read_restorable(repository: BackupRepository, summary: Summary) -> Man
         key = repository.segment(summary.series, ledger.ledger_id, segment.name).key
         raise ResourceNotFound(
             f"{len(missing):,} of the segments of backup {summary.backup_id} are missing or have"
-            f" the wrong size, such as {key} of {ledger.topic}; put them back, or restore another"
-            " backup"
+            f" the wrong size, such as {key} of {ledger.topic}; put them back, restore another"
+            " backup, or add --skip-damaged to restore the other ledgers"
         )
     return manifest
+
+
+async def read_intact(repository: BackupRepository, summary: Summary) -> Manifest:
+    """Read all of a backup, and return a manifest in which its damaged ledgers are lost."""
+    await (verification := Verification(repository, summary)).run()
+    manifest, damaged = await repository.read_manifest(summary), verification.damaged
+    ledgers = (
+        replace(one, segments=(), lost=damaged[one.ledger_id]) if one.ledger_id in damaged else one
+        for one in manifest.ledgers
+    )
+    return replace(manifest, ledgers=tuple(ledgers))
 
 
 async def require_restorable_into(store: MetadataStore, backup_id: str) -> bool:

@@ -13,6 +13,7 @@ from ledger.backup.repository import BackupRepository
 from ledger.offload.layout import ObjectDamaged
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported, ResourceNotFound
+from magnetar.ids import LedgerId
 from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.levels import LEVEL
 
@@ -29,13 +30,17 @@ class Flaw:
 
 
 class Verification:
-    """One check of a backup. `read_bytes` shows its progress."""
+    """One check of a backup. `read_bytes` shows its progress.
+
+    `damaged` has a problem of each ledger with a segment that is missing or has wrong bytes.
+    """
 
     def __init__(self, repository: BackupRepository, summary: Summary) -> None:
         self._repository = repository
         self._summary = summary
         self._flaws: list[Flaw] = []
         self.read_bytes = 0
+        self.damaged: dict[LedgerId, str] = {}
 
     async def run(self) -> list[Flaw]:
         """Return the flaws. Raises ObjectStoreError, NotSupported or ResourceNotFound."""
@@ -74,16 +79,18 @@ class Verification:
             for segment in ledger.segments:
                 if segment not in stored.get(ledger.ledger_id, ()):
                     key = repository.segment(series, ledger.ledger_id, segment.name).key
-                    self._flaws.append(
-                        Flaw(f"{key} is missing or has the wrong size", ledger.topic)
-                    )
+                    self._note_damage(ledger, f"{key} is missing or has the wrong size")
                     continue
                 try:
                     await self._read(ledger, segment)
                 except (ObjectDamaged, ObjectNotFound) as error:
-                    self._flaws.append(Flaw(str(error), ledger.topic))
+                    self._note_damage(ledger, str(error))
 
         await for_each(check, manifest.ledgers, AT_ONCE)
+
+    def _note_damage(self, ledger: BackedUpLedger, problem: str) -> None:
+        self._flaws.append(Flaw(problem, ledger.topic))
+        self.damaged[ledger.ledger_id] = problem
 
     async def _read(self, ledger: BackedUpLedger, segment: Segment) -> None:
         """Read it again after an error, which may be one of the transfer."""

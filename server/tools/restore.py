@@ -16,7 +16,12 @@ from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import Manifest, Summary
 from ledger.backup.restore import Restore, RestoreTarget, Retries, mark_unfinished, offloaded_only
-from ledger.backup.restore_checks import read_restorable, require_restorable_into, require_space
+from ledger.backup.restore_checks import (
+    read_intact,
+    read_restorable,
+    require_restorable_into,
+    require_space,
+)
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
@@ -75,7 +80,8 @@ class RestoreCommand:
                 f"this machine's clock is {behind_ms / 1000:,.1f} s behind the backup's moment, so"
                 " ids could be given twice; set the clock"
             )
-        return summary, await self.retries.run(partial(read_restorable, repository, summary))
+        read = read_intact if self._options["skip_damaged"] else read_restorable
+        return summary, await self.retries.run(partial(read, repository, summary))
 
     async def run(self, summary: Summary, manifest: Manifest) -> None:
         """Check the target, and fill it."""

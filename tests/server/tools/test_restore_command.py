@@ -1,6 +1,7 @@
 """`magnetar restore` as a process, with real bookies, from the backup of a standalone."""
 
 import json
+import re
 import select
 import shutil
 import signal
@@ -20,6 +21,7 @@ from demo.processes import stop
 from magnetar import InitialPosition, MessageId, sync
 from magnetar.cli.app import app
 from magnetar.errors import MagnetarError
+from tests.memory_objects import flipped
 from tests.server.commands import RUN_LIMIT_S, run
 from tests.server.standalone import Standalone, standalone  # noqa: F401
 
@@ -249,6 +251,36 @@ def test_a_folder_of_an_unused_standalone_can_be_restored_into(original, standal
     succeed("restore", original.store, backup, "--data", standalone.data)
     standalone.start()
     check_messages(standalone.url, original)
+
+
+def test_a_damaged_backup_is_restored_without_its_damaged_ledgers(original, standalone, tmp_path):  # noqa: F811
+    backup = min(one.name for one in original.store.glob("backups/*/summaries/*"))
+    store = Path(shutil.copytree(original.store / "backups", tmp_path / "store/backups")).parent
+    arguments = ["restore", str(store), backup, "--data", str(standalone.data)]
+    series = next(store.glob(f"backups/*/summaries/{backup}")).parents[1]
+    damaged = [original.ids["warm"][0].ledger_id, original.ids["cold"][12].ledger_id]
+    for ledger_id in damaged:
+        (segment,) = series.glob(f"ledgers/{ledger_id}/*")
+        segment.write_bytes(flipped(segment.read_bytes()))
+
+    failed = CliRunner().invoke(app, arguments)
+    assert failed.exit_code == 1 and "add --skip-damaged" in failed.output
+    done = CliRunner().invoke(app, [*arguments, "--skip-damaged"])
+    assert done.exit_code == 1 and "the restore is finished, but" in done.output
+    assert sorted(map(int, re.findall(r"Not restored: ledger (\d+)", done.output))) == sorted(
+        damaged
+    )
+
+    standalone.start()
+    with sync.Client(standalone.url) as client:
+        client.create_producer("warm").send(b"new")
+        assert client.subscribe("warm", "s").receive(1000 * WAIT_S).data == b"new"
+        with client.create_reader("cold", original.ids["cold"][24]) as reader:
+            assert reader.read_next().data in PAYLOADS[24:26]
+        with client.create_reader("cold", MessageId.earliest) as reader:
+            assert [reader.read_next().data for _ in range(12)] == PAYLOADS[:12]
+            with pytest.raises(MagnetarError, match="lost"):
+                reader.read_next(1000 * WAIT_S)
 
 
 def test_a_copy_contacts_the_peers_only_if_they_are_kept(standalone, tmp_path):  # noqa: F811

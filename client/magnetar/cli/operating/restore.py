@@ -56,6 +56,14 @@ def restore(
             "--lower-quorums", help="Lower the policies that need more bookies than are running."
         ),
     ] = False,
+    skip_damaged: Annotated[
+        bool,
+        typer.Option(
+            "--skip-damaged",
+            allow_from_autoenv=False,
+            help="Check every byte first, and restore all but the damaged ledgers.",
+        ),
+    ] = False,
 ) -> None:
     """Restore a backup into an empty cluster or folder.
 
@@ -72,14 +80,20 @@ def restore(
     load_server_packages()
     import uvloop
 
+    from ledger.offload.layout import ObjectDamaged
+    from magnetar.runtime.object_store import ObjectNotFound
     from server.tools.restore import RestoreCommand
 
     command = RestoreCommand(context.params)
+    if skip_damaged:
+        typer.echo("reading the whole backup, to find its damaged ledgers", err=True)
     try:
         summary, manifest = uvloop.run(_run(command))
-    except BaseException:
+    except BaseException as error:
         if command.restore is not None and command.restore.has_begun:
             again = "no broker starts until you run this command again, which continues it"
+            if isinstance(error, ObjectDamaged | ObjectNotFound) and not skip_damaged:
+                again += "; if the backup is damaged, add --skip-damaged to restore the rest"
             typer.echo(f"the restore is unfinished; {again}", err=True)
         raise
     line(f"Restored backup {summary.backup_id}: the state of {when(summary.moment_ms)}.")
@@ -94,9 +108,9 @@ def restore(
     )
     lost = [one for one in manifest.ledgers if one.lost]
     for one in lost:
-        line(f"Lost before the backup: ledger {one.ledger_id} of {one.topic} ({one.lost})")
+        line(f"Not restored: ledger {one.ledger_id} of {one.topic} ({one.lost})")
     if lost:
-        lacks = f"the backup lacks {counted(len(lost), 'ledger')}; an older one may have them"
+        lacks = f"the backup lacks {counted(len(lost), 'ledger')}; another one may have them"
         typer.echo(f"magnetar: the restore is finished, but {lacks}", err=True)
         raise typer.Exit(1)
 
