@@ -33,7 +33,13 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStore, put_bytes
+from magnetar.runtime.object_store import (
+    ObjectInfo,
+    ObjectNotFound,
+    ObjectStore,
+    ObjectStoreError,
+    put_bytes,
+)
 
 FOLDER: Final = "backups"
 MAX_SUMMARY_BYTES: Final = 64 << 10
@@ -130,12 +136,16 @@ class BackupRepository:
         _check_matches(index, ledger_id, segment)
 
     async def delete_except(
-        self, series: str, kept: Collection[Summary], confirm_lock: Callable[[], Awaitable[None]]
+        self,
+        series: str,
+        kept: Collection[Summary],
+        listed: Collection[Summary],
+        confirm_lock: Callable[[], Awaitable[None]],
     ) -> int:
         """Delete a series' other backups, and whatever these do not need. Return how many went.
 
         The summaries go first, so that no backup is listed without its objects (B3).
-        `confirm_lock` must fail if another backup may have begun.
+        `kept` was chosen from `listed`. `confirm_lock` must fail if another backup may have begun.
         """
         needed: set[str] = set()
         for summary in kept:
@@ -150,6 +160,8 @@ class BackupRepository:
             one.key async for one in self._list(f"{FOLDER}/{series}") if one.key not in needed
         ]
         summaries = [key for key in others if _is_summary(key)]
+        for key in sorted({*summaries} - {_key(series, "summaries", x.backup_id) for x in listed}):
+            raise ObjectStoreError(f"{self.objects.location} has {key} only at times")
         for keys in (summaries, [key for key in others if not _is_summary(key)]):
             for start in range(0, len(keys), AT_ONCE):
                 await confirm_lock()

@@ -360,7 +360,9 @@ class _Job:
             if newest not in listing.backups:
                 raise ObjectStoreError("the store does not list the new backup")
             kept = {newest, *listing.backups[-self._keep :]}
-            return await self._repository.delete_except(self._series, kept, self._confirm_lock)
+            return await self._repository.delete_except(
+                self._series, kept, listing.backups, self._confirm_lock
+            )
 
         try:
             async with self._cancellable():

@@ -12,7 +12,7 @@ from ledger.backup.participant import CutStep
 from ledger.backup.repository import BackupRepository
 from ledger.backup.verification import Verification
 from magnetar.errors import ConnectionFailed
-from magnetar.runtime.object_store import ObjectStoreError
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata import paths
 from metadata.backups import BackupState
 from metadata.embedded.store import EmbeddedSession
@@ -84,6 +84,22 @@ async def test_a_damaged_backup_that_is_to_be_kept_is_named_with_the_remedy(made
     assert f"delete {folder}/summaries/{damaged} to give it up" in result.error
     await store.delete(f"{folder}/summaries/{damaged}")
     assert (await backed_up(node, keep=2)).deleted_backups == 1
+
+
+async def test_a_backup_that_the_store_does_not_find_for_a_while_is_not_deleted(made):
+    node, store = await broker(made, retry_s=0.005), made.object_store
+    hidden, get = (await backed_up(node)).backup_id, store.get
+
+    async def without_summary(key, offset, length):
+        if key.endswith(f"summaries/{hidden}"):
+            raise ObjectNotFound(key)
+        return await get(key, offset, length)
+
+    store.get = without_summary
+    result = await backed_up(node, keep=5)
+    assert result.deleted_backups == 0 and hidden in result.error
+    store.get = get
+    assert len((await node.broker.parts.backups.repository().list()).backups) == 2
 
 
 async def test_a_backup_stays_complete_if_its_broker_dies_while_it_deletes(made, monkeypatch):
