@@ -22,10 +22,12 @@ from ledger.backup.restore_checks import (
     require_restorable_into,
     require_space,
 )
+from ledger.offload.layout import ObjectDamaged
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.folder_store import FolderStore
+from magnetar.runtime.object_store import ObjectNotFound
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.store import MetadataStore
@@ -40,6 +42,8 @@ from server.tools.stored_backups import chosen_backup, repository_of
 
 FIRST_RETRY_S: Final = 3.0
 """For how long the first request to the store is retried, where an error is often a mistake."""
+DAMAGE: Final = (ObjectDamaged, ObjectNotFound)
+"""The errors with which a restore of a damaged backup ends."""
 _ALLOWED_FILES: Final = frozenset({"lost+found", "metadata", "secrets.key"})
 
 Backup = tuple[Summary, Manifest]

@@ -80,9 +80,7 @@ def restore(
     load_server_packages()
     import uvloop
 
-    from ledger.offload.layout import ObjectDamaged
-    from magnetar.runtime.object_store import ObjectNotFound
-    from server.tools.restore import RestoreCommand
+    from server.tools.restore import DAMAGE, RestoreCommand
 
     command = RestoreCommand(context.params)
     if skip_damaged:
@@ -92,7 +90,7 @@ def restore(
     except BaseException as error:
         if command.restore is not None and command.restore.has_begun:
             again = "no broker starts until you run this command again, which continues it"
-            if isinstance(error, ObjectDamaged | ObjectNotFound) and not skip_damaged:
+            if isinstance(error, DAMAGE) and not skip_damaged:
                 again += "; if the backup is damaged, add --skip-damaged to restore the rest"
             typer.echo(f"the restore is unfinished; {again}", err=True)
         raise
