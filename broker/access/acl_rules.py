@@ -70,7 +70,8 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     "topics.grow": AclRule(ALTER),
     **_each(
         AclRule(ALTER, only_denies=True),
-        "topics.resize topics.compact topics.terminate topics.unload schemas.configure"
+        "topics.resize topics.compact topics.offload topics.terminate topics.unload"
+        " schemas.configure"
         " schemas.upload schemas.delete",
     ),
     "devices.get": AclRule(DESCRIBE, only_denies=True),

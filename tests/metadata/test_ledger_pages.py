@@ -82,7 +82,7 @@ def test_a_page_keeps_its_bytes() -> None:
     assert encode_page(infos(40, 42)) == stored
     assert decode_page(stored) == infos(40, 42)
     with pytest.raises(NotSupported, match="upgrade"):
-        decode_page(stored.replace(b'"v":1', b'"v":2'))
+        decode_page(stored.replace(b'"v":1', b'"v":4'))
 
 
 async def test_the_record_keeps_the_newest_ledgers_and_readers_get_all(

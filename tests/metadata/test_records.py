@@ -406,7 +406,7 @@ def test_unknown_fields_are_kept(name: str) -> None:
 @pytest.mark.parametrize("name", RECORDS)
 def test_a_newer_format_is_refused_with_what_to_do(name: str) -> None:
     record, encode, decode = RECORDS[name]
-    newer = {**json.loads(encode(record)), "v": 3}
+    newer = {**json.loads(encode(record)), "v": 4}
 
     with pytest.raises(NotSupported, match="upgrade"):
         decode(json.dumps(newer).encode())

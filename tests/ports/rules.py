@@ -36,7 +36,8 @@ def rule(name: str, *covers: str) -> Callable[[Check], Check]:
 _NOT_PER_PORT = {
     "It concerns the ledgers, which no client sees.": """
         ensemble_size write_quorum ack_quorum max_ledger_bytes max_ledger_entries max_ledger_age_ms
-        roll_consumed_bytes roll_consumed_idle_ms""",
+        roll_consumed_bytes roll_consumed_idle_ms offload_threshold_bytes offload_threshold_ms
+        offload_deletion_lag_ms""",
     "The owner applies it to stored messages, without a request of a client.": """
         retention_minutes retention_bytes compaction_threshold_bytes compaction_max_lag_ms
         compaction_min_lag_ms retention_deletes_compacted tombstone_retention_ms message_ttl_ms

@@ -19,8 +19,8 @@ MUTANTS = (
         "booleans_in_lower_case",
         "`False` is refused as a value",
         f"{HANDLER}/config_values.py",
-        "if text.lower() in choices",
-        "if text in choices",
+        'if text.lower() in ("true"',
+        'if text in ("true"',
     ),
     mutant(
         "timestamp_limits_ignored",
