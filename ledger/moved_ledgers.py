@@ -29,6 +29,7 @@ from ledger.topic_record import OwnedTopic
 from magnetar.errors import EntryUnknown, LedgerFenced, MetadataError, NotSupported, RecoveryAborted
 from magnetar.ids import LedgerId
 from magnetar.runtime.object_store import ObjectStoreError, SizedParts
+from metadata.ledgers import RESTORED_PROPERTIES
 from metadata.offloads import ObjectStoreRepository
 from metadata.restorations import Restorations
 from metadata.topics import LedgerInfo, TopicRecord
@@ -176,16 +177,16 @@ async def longer_object(
             return None
         if ledger_id >= (await Restorations(ledgers.metadata).read()).end:
             return None
+        metadata = (await ledgers.open(ledger_id)).metadata
+        if metadata.properties == RESTORED_PROPERTIES:
+            return None
         store = offloading.store
         uploads = await uploads_of(store, ledger_id)
         found = await best_of(store, uploads, lambda index: index.end_entry > entries, verify=True)
         if found is not None:
             await store.ensure_marker()
             return found.info(ledgers.clock.wall_ms())
-        if (
-            not uploads
-            and entries <= (await ledgers.open(ledger_id)).metadata.fragments[-1].first_entry
-        ):
+        if not uploads and entries <= metadata.fragments[-1].first_entry:
             await _require_absent(store, ledgers, ledger_id)  # the bookies may have deleted it
         return None
 

@@ -30,6 +30,8 @@ STATE_PROPERTIES: Final = (("use", "state"),)
 Bookies reserve disk space for state ledgers, so that consumers can acknowledge even when disks are
 nearly full.
 """
+RESTORED_PROPERTIES: Final = (("use", "restored"),)
+"""The properties of a ledger that `magnetar restore` has written. Its record has its true end."""
 ADOPTED_PROPERTIES: Final = (("use", "adopted"),)
 """The properties of a ledger that an operator has reattached to a topic ("adopted"), after a
 metadata restore lost the ledger's record.

@@ -40,7 +40,7 @@ from metadata import paths
 from metadata.backups import unfinished_restore
 from metadata.brokers import BrokerRepository
 from metadata.cas import create_settled, delete_settled, put_settled
-from metadata.ledgers import LedgerRepository
+from metadata.ledgers import RESTORED_PROPERTIES, LedgerRepository
 from metadata.levels import LEVEL
 from metadata.offloads import ObjectStoreRepository, Offload
 from metadata.records import encode_record
@@ -306,8 +306,9 @@ class Restore:
         if await self._stored_entries(ledger) != ledger.entries:
             await self._confirm()
             quorums = await self._target.quorums_of(ledger.topic)
+            properties = ledger.properties or RESTORED_PROPERTIES
             await self._target.ledgers.write_whole(
-                ledger.ledger_id, quorums, ledger.properties, self._entries(ledger)
+                ledger.ledger_id, quorums, properties, self._entries(ledger)
             )
 
     async def _to_store(self, ledger: BackedUpLedger) -> None:

@@ -247,3 +247,15 @@ async def test_a_failed_restore_can_be_run_again_and_a_finished_one_cannot(made,
     assert await backlog(await target.broker()) == PAYLOADS
     with pytest.raises(ResourceInUse, match="brokers are running"):
         await restore(target, store)
+
+
+async def test_a_restored_topic_with_an_open_ledger_loads_without_the_store(made, target):
+    node = await broker(made, policies=AT_ONCE)
+    await offloaded(await filled(node))
+    await (await Publisher.open(node, "q")).publish(b"in the open ledger")
+    await backed_up(node)
+    target.object_store = MemoryObjects()
+    await restore(target, made.object_store)
+
+    target.object_store.down = True
+    assert tiers(await (await target.broker()).topic()) == [*["store"] * 3, "bookies"]
