@@ -71,8 +71,7 @@ ACL_RULES: Final[Mapping[str, AclRule | None]] = {
     **_each(
         AclRule(ALTER, only_denies=True),
         "topics.resize topics.compact topics.offload topics.terminate topics.unload"
-        " schemas.configure"
-        " schemas.upload schemas.delete",
+        " schemas.configure schemas.upload schemas.delete",
     ),
     "devices.get": AclRule(DESCRIBE, only_denies=True),
     "devices.close": AclRule(ALTER, only_denies=True),

@@ -42,7 +42,7 @@ from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 
 PROGRESS_INTERVAL_S: Final = 0.5
-DEFERRED_INTERVAL_S: Final = 60.0
+DEFERRED_INTERVAL_S: Final = 15.0
 READ_INTERVAL_S: Final = 10.0
 MAX_DELAY_FACTOR: Final = 16
 _PERMANENT: Final = (AlreadyClosed, InvalidArgument, NotSupported, SessionExpired, TooManyPauses)
@@ -132,7 +132,10 @@ class BackupRunner:
             await self._context.clock.sleep(READ_INTERVAL_S)
 
     async def run_deferred(self, is_chosen: Callable[[], bool]) -> None:
-        """Delete the ledgers that waited for a backup whose broker has stopped, until cancelled."""
+        """Delete the deferred ledgers that no backup's end has deleted, until cancelled.
+
+        A backup's broker may have stopped, or a deletion was deferred just as the backup ended.
+        """
         while True:
             await self._context.clock.sleep(DEFERRED_INTERVAL_S)
             if is_chosen():

@@ -124,7 +124,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.trace:
         return _show(options.seed, options.workload)
     started = time.perf_counter()
-    summary = Summary()
+    summary = Summary(options.workload)
     seeds = range(options.seed, options.seed + options.seeds)
     for outcome in outcomes(seeds, options.workload, options.jobs):
         summary.add(outcome)
@@ -153,7 +153,8 @@ def _show(seed: int, workload: str | None) -> int:
 class Summary:
     """The totals over all seeds, and the seeds that failed."""
 
-    def __init__(self) -> None:
+    def __init__(self, workload: str | None = None) -> None:
+        self._workload_option = f"--workload {workload} " if workload else ""
         self.seeds = 0
         self.failed: list[int] = []
         self.too_rare: list[str] = []
@@ -194,7 +195,7 @@ class Summary:
                 print(f"    {problem}")
             print(
                 f"    replay: PYTHONHASHSEED=0 python -m tests.sim.run --seed {outcome.seed} "
-                f"--workload {outcome.workload} --trace",
+                f"{self._workload_option}--trace",
                 flush=True,
             )
 
