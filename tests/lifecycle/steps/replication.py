@@ -89,6 +89,7 @@ async def fail_over_with_clients(world: World, subscription: Subscription) -> No
     await _stop_applications(world)
     world.clients_follow = True
     await world.ensure_workers(subscription)
+    world.model.leave_dead_letters_behind()  # the worker may have lowered `max_deliveries`
     await world.publish(topic, 6)
     world.clients_follow = False
     producer, numbers = await world.producer(topic), world.new_messages(topic, 8)
