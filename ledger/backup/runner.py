@@ -12,7 +12,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from ledger.backup.copier import LOST, Copier, Wanted, ledgers_of
+from ledger.backup.copier import Copier, Wanted, ledgers_of
 from ledger.backup.cut import Cut, Cutter, SendCut, TooManyPauses
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
@@ -27,7 +27,10 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionLoss,
+    EntryDamaged,
+    EntryNotFound,
     InvalidArgument,
+    LedgerNotFound,
     MagnetarError,
     NotSupported,
     SessionExpired,
@@ -328,19 +331,23 @@ class _Job:
             await self._retried(partial(copier.build_on, previous))
         copied: list[BackedUpLedger] = []
 
-        async def copy_or_give_up(one: Wanted) -> BackedUpLedger:
-            with suppress(*LOST):
+        async def copy_twice(one: Wanted) -> BackedUpLedger:
+            with suppress(EntryNotFound, LedgerNotFound):
                 return await copier.copy(one)
             await context.clock.sleep(context.limits.retry_delay_s)
             try:
                 return await copier.copy(one)
-            except LOST as error:
-                lost = str(error)
-            await self._confirm_lock()  # without it, the ledger may just have been deleted
-            return BackedUpLedger(one.ledger_id, one.topic, lost=lost)
+            except (EntryNotFound, LedgerNotFound) as error:
+                await self._confirm_lock()  # without it, the ledger may just have been deleted
+                return BackedUpLedger(one.ledger_id, one.topic, lost=str(error))
 
         async def copy(one: Wanted) -> None:
-            copied.append(ledger := await self._retried(partial(copy_or_give_up, one)))
+            try:
+                ledger = await self._retried(partial(copy_twice, one))
+            except EntryDamaged as error:  # only now, because wrong bytes can be transient (O4)
+                ledger = BackedUpLedger(one.ledger_id, one.topic, lost=str(error))
+                self._retrying = ""
+            copied.append(ledger)
             self._change(
                 copied_ledgers=len(copied),
                 lost_ledgers=self.progress.lost_ledgers + bool(ledger.lost),

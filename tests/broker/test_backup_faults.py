@@ -151,6 +151,16 @@ async def test_a_damaged_offloaded_ledger_does_not_prevent_backups(made):
     assert TOPIC in result.error and "wrong bytes" in result.error
 
 
+async def test_wrong_bytes_that_pass_do_not_make_a_backup_lack_a_ledger(made):
+    node = await broker(made, policies=AT_ONCE)
+    await offloaded(await filled(node))
+    store, wrong = made.object_store, iter([True] * 4)
+    store.on_get = lambda key, data: b"" if key == store.ledgers[0] and next(wrong, False) else data
+
+    result = await backed_up(node)
+    assert (result.state, result.lost_ledgers, result.error) == (BackupState.COMPLETE, 0, "")
+
+
 async def test_a_large_deletion_reads_the_lock_concurrently(made, monkeypatch):
     """ZooKeeper's client makes one request of concurrent reads."""
     node = await broker(made)
