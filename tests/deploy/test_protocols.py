@@ -103,6 +103,7 @@ class Running(NamedTuple):
 def start_brokers(containers: Containers, added: dict[str, Any], secrets: Path, url: str) -> None:
     given = SERVICES["broker"]["environment"] | added
     del given["MAGNETAR_BROKER_METADATA_CREDENTIALS"]  # only ZooKeeper has a login
+    given = {name: value for name, value in given.items() if value is not None}  # only from `.env`
     given = {name: re.sub("^/secrets", str(secrets), str(value)) for name, value in given.items()}
     children = [
         containers.start(

@@ -157,8 +157,13 @@ def test_a_wrong_password_is_named_until_the_user_logs_in(on_ports):
         assert found.problem.endswith("is refused: its password is wrong")
         assert found.command == f"magnetar admin users set-password {USER} --tenant {case.tenant}"
         if case.port not in (HTTP, GRPC):  # they keep no connection to the first broker
-            case.client().publish(TOPIC, b"x")
-            assert findings(boss) == []
+
+            def is_gone_after_a_login() -> bool:
+                case.client().publish(TOPIC, b"x")
+                return findings(boss) == []
+
+            # The last attempt of a closed client can be refused after the first login.
+            case.until(is_gone_after_a_login, "the finding is gone")
 
     on_ports(check)
 

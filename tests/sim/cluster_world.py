@@ -77,7 +77,7 @@ class TopicAuditor(LedgerUser):
                     self.world.note_read("auditor", place, bytes(entry.body))
                 prefix, batch = parse_prefix(entry.body)
                 view = EntryView(batch)
-                if ordinal >= 0 and prefix.first_ordinal != ordinal:
+                if ordinal >= 0 and prefix.first_ordinal != log.record.gaps.skip(ordinal):
                     self.problems.append(
                         f"ordinals: {place} begins at {prefix.first_ordinal}, not {ordinal}"
                     )

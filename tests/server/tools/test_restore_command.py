@@ -253,6 +253,8 @@ def test_a_folder_of_an_unused_standalone_can_be_restored_into(original, standal
     check_messages(standalone.url, original)
 
 
+@pytest.mark.slow  # a reader waits for `offload.missing_object_s` before it reports the loss
+@pytest.mark.timeout(300)
 def test_a_damaged_backup_is_restored_without_its_damaged_ledgers(original, standalone, tmp_path):  # noqa: F811
     backup = min(one.name for one in original.store.glob("backups/*/summaries/*"))
     store = Path(shutil.copytree(original.store / "backups", tmp_path / "store/backups")).parent
