@@ -83,7 +83,8 @@ class Topic:
     layout: int = field(default_factory=_LAYOUTS.__next__)
     """A number that differs between topics of one name, and changes with the partitions."""
     ahead_of_refill: set[int] = field(default_factory=set)
-    """The messages that a restored site stored before its peer sent older ones back."""
+    """The messages that a restored site may have stored before older ones of their keys."""
+    once_delayed: set[int] = field(default_factory=set)
     compacted_keys: set[str] = field(default_factory=set)
     """The keys that were compacted. Each has a value until the topic is truncated."""
     sent: set[int] = field(default_factory=set)

@@ -82,6 +82,10 @@ class Backup:
     """Set if brokers took the backup. Then `data` has only the object store."""
 
 
+def key_of(number: int) -> str:
+    return f"key-{number % 7}"
+
+
 class World:
     def __init__(self, shape: Shape, random: Random) -> None:
         self.random = random
@@ -223,7 +227,7 @@ class World:
     def send(producer: AnyProducer, number: int, **options: object) -> Ticket:
         colour = colour_of(number)
         return producer.send(
-            b"%d" % number, {"colour": colour}, f"key-{number % 7}", tag=colour, **options
+            b"%d" % number, {"colour": colour}, key_of(number), tag=colour, **options
         )
 
     async def send_and_wait(self, producer: AnyProducer, numbers: list[int], **options) -> None:

@@ -43,6 +43,7 @@ from magnetar.entry import (
 from magnetar.entry.layout import VERSION_AT
 from magnetar.entry.prefix import encode_plain_prefix
 from magnetar.errors import (
+    EntryDamaged,
     EntryNotFound,
     EntryUnknown,
     InvalidArgument,
@@ -486,7 +487,7 @@ class TopicLog:
         Raise the error for any other lost entries, since their bookies may return.
         """
         end = self.end_ordinal
-        if not self.gaps.restored_below:
+        if not self.gaps.restored_below or isinstance(error, EntryDamaged):
             raise error
         hole = await self.hole_after(await self.before_ordinal(ordinal), error)
         if hole.first.ledger_id >= self.gaps.restored_below:

@@ -138,6 +138,10 @@ class Replica:
         self.limits = site.limits.replication
         self.clock = site.clock
         self.on_group_change = site.on_group_change
+        self.replaced: dict[tuple[str, bytes], bytes] = {}
+        """By peer and key hash, the digest of a delayed message that only the peer still has as the
+        key's value. Offers to that peer name it (G11).
+        """
 
     @property
     def origin(self) -> str:

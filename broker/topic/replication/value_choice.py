@@ -33,6 +33,8 @@ class History(NamedTuple):
     """Whether an earlier comparison would have brought the value, had it been missing."""
     may_expire: bool = False
     """Whether retention deletes compacted values here."""
+    had_delayed: bool = False
+    """Whether one value was delayed, and the cluster with the other one has stored it too."""
 
 
 def choose(offered: Value, own: Value | None, history: History, *, is_resized: bool) -> Choice:
@@ -54,6 +56,10 @@ def choose(offered: Value, own: Value | None, history: History, *, is_resized: b
 
 def _is_newer(offered: Value, own: Value, history: History) -> bool:
     """Order two values of a key, so that both clusters come to the same result."""
+    if history.had_delayed:
+        if history.had_offered != history.peer_had_own:
+            return history.peer_had_own
+        return _rank(offered) > _rank(own)
     if offered.origin == own.origin:
         if offered.ledger_id and own.ledger_id and offered.ledger_id != own.ledger_id:
             return offered.ledger_id > own.ledger_id
@@ -63,3 +69,13 @@ def _is_newer(offered: Value, own: Value, history: History) -> bool:
     if history.had_offered != history.peer_had_own:  # only one cluster has seen both
         return history.peer_had_own
     return (offered.publish_time_ms, offered.origin) > (own.publish_time_ms, own.origin)
+
+
+def _rank(value: Value) -> tuple[bool, bool, int, str]:
+    """Return the sort key for values that two clusters have stored in opposite orders.
+
+    A message that was stored late follows others only because it was held up. If both were late,
+    the ordinary one waited for a link since before the delayed one was due.
+    """
+    is_late, is_delayed = bool(value.kind & Kind.LATE), bool(value.kind & Kind.DELAYED)
+    return not is_late, is_delayed == is_late, value.publish_time_ms, value.origin

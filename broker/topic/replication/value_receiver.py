@@ -169,13 +169,17 @@ class ValueReceiver:
         offered = Value(offer.ordinal, offer.digest, offer.publish_time_ms, *ids, offer.kind)
         own = table.get(offer.key)
         if own is not None and own.digest == offered.digest:
+            self._replica.replaced.pop((self._sender, offer.key), None)
             return
-        history = self._history(offered, own)
+        history = self._history(offer, offered, own)
         choice = choose(offered, own, history, is_resized=self._begin.is_resized)
         if choice is Choice.SAME:
             return
         if choice is Choice.KEEP:
-            if history.peer_had_own:  # so the link will not bring the peer the newer value
+            assert own is not None
+            may_have_own = history.peer_had_own or own.kind & Kind.DELAYED
+            is_news = history.had_delayed and may_have_own and self._note_replaced(offer)
+            if history.peer_had_own or is_news:  # the link will not bring the peer the newer value
                 self._on_change()
         elif offer.key in table.changed:
             self._postpone(offered)
@@ -196,6 +200,20 @@ class ValueReceiver:
             self._wanted[offer.key] = is_delivered, own is not None
             reply.wanted.append(offer.key)
 
+    def _note_replaced(self, offer: pb.OfferedValue) -> bool:
+        """Remember that a delayed message was stored here, and return whether that is new.
+
+        The peer cannot tell that from the holdings, which include the schedule.
+        """
+        replaced, name = self._replica.replaced, (self._sender, offer.key)
+        if not offer.HasField("scheduled") or replaced.get(name) == offer.digest:
+            return False
+        replaced[name] = offer.digest
+        if len(replaced) > self._table.max_keys:
+            del replaced[next(iter(replaced))]
+            self._result.postponed += 1
+        return True
+
     def _postpone(self, offered: Value) -> None:
         self._result.postponed += 1
         self._lacks(offered)
@@ -207,11 +225,20 @@ class ValueReceiver:
         is_own = value.origin == self._replica.origin
         return OriginLedger(HERE if is_own else value.origin, value.ledger_id)
 
-    def _history(self, offered: Value, own: Value | None) -> History:
+    def _history(self, offer: pb.OfferedValue, offered: Value, own: Value | None) -> History:
         state, ledger, earlier = self._replica.state, self._ledger_of(offered), self._earlier
-        stored = next(state.log.find(ledger, offered.number, 1), None)
-        had = bool(state.had(ledger, offered.number, 1)) or (
+        scheduled = offer.scheduled
+        found = state.log.find(self._replica.ledger_of(scheduled), scheduled.number, 1)
+        fired = next(found, None) if scheduled.scheduled else None
+        stored = fired or next(state.log.find(ledger, offered.number, 1), None)
+        had = bool(fired or state.had(ledger, offered.number, 1)) or (
             ledger.origin == HERE and offered.number < state.log.first
+        )
+        peer_fired_own = own is not None and own.digest == offer.replaces
+        peer_had_own = peer_fired_own or (
+            own is not None
+            and not (fired and own.kind & Kind.DELAYED)
+            and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1)
         )
         was_offered = earlier is not None and offered.ordinal < earlier.below
         is_continued = earlier is not None and earlier.start == self._start
@@ -219,7 +246,7 @@ class ValueReceiver:
         was_trimmed = is_continued and is_before_start  # by retention, before compaction began
         return History(
             had,
-            own is not None and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1),
+            peer_had_own,
             was_kept=self._replica.is_compacted
             and (
                 (stored is not None and stored.first >= self._start)
@@ -230,6 +257,7 @@ class ValueReceiver:
                 earlier is not None and had and not was_trimmed and not offered.kind & Kind.RELAYED
             ),
             may_expire=self._replica.topic.compactor.follows_retention,
+            had_delayed=fired is not None or peer_fired_own,
         )
 
     def _has_missed_messages(self) -> bool:

@@ -135,15 +135,24 @@ class ValueSender:
                     continue
                 if local >> value.ordinal - entry.first_ordinal & 1:
                     continue
-                is_held_back = value.kind & Kind.UNREADABLE or not self._may_store(value.ordinal)
-                offers.append(
-                    pb.OfferedValue(key=key, is_held_back=bool(is_held_back), **value._asdict())
-                )
+                offers.append(self._offer(key, value))
                 if len(offers) == OFFERS_PER_FRAME:
                     yield offers
                     offers = []
         if offers:
             yield offers
+
+    def _offer(self, key: bytes, value: Value) -> pb.OfferedValue:
+        replica = self._replica
+        is_held_back = value.kind & Kind.UNREADABLE or not self._may_store(value.ordinal)
+        run = replica.state.log.at(value.ordinal) if value.kind & Kind.DELAYED else None
+        return pb.OfferedValue(
+            key=key,
+            is_held_back=bool(is_held_back),
+            scheduled=replica.span_of(run) if run and run.ledger.scheduled else None,
+            replaces=replica.replaced.get((self._peer, key), b""),
+            **value._asdict(),
+        )
 
     def _copies(self, table: ValueTable, entry: StoredEntry, mask: int) -> list[pb.Copy]:
         if not mask:

@@ -10,10 +10,19 @@ from typing import Final, NamedTuple
 from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.replica import Replica
+from broker.topic.schedule.late import LATE_MS
 from broker.topic.state.origin_map import HERE
 from broker.topic.state.replication_state import DUE
 from ledger.position import BEFORE_FIRST
-from magnetar.entry import Attribute, EntryView, Flag, indexes_of, parse_header, parse_prefix
+from magnetar.entry import (
+    Attribute,
+    EntryView,
+    Flag,
+    Prefix,
+    indexes_of,
+    parse_header,
+    parse_prefix,
+)
 from magnetar.entry.chunks import chunk_of
 from magnetar.errors import ConnectionFailed, InvalidFrame
 from magnetar.runtime.clock import yield_to_loop
@@ -36,13 +45,15 @@ class Kind:
     KEYLESS: Final = 2
     """It has no key, and its contents identify it."""
     DELAYED: Final = 4
-    """Each cluster takes it from its own schedule, so it has no id that they share."""
+    """Each cluster takes it from its own schedule, and has its own origin id for it."""
     RELAYED: Final = 8
     """This cluster got it from a comparison."""
     UNREADABLE: Final = 16
     """It stands for an entry whose keys cannot be read, such as an encrypted batch."""
     EARLY_CHUNK: Final = 32
     """It is a chunk other than the last. Tables leave it out."""
+    LATE: Final = 64
+    """It was stored over `LATE_MS` after it was due, or after it was published elsewhere."""
 
 
 class Value(NamedTuple):
@@ -98,6 +109,14 @@ def _content(view: EntryView, index: int, kind: int) -> tuple[int, bytes, bytes,
     return index, _hash(16, name, content), digest, time_ms, kind | Kind.KEYLESS
 
 
+def _is_late(prefix: Prefix, publish_time_ms: int) -> bool:
+    if prefix.mark is not None:
+        return prefix.append_time_ms - prefix.mark.due_ms > LATE_MS
+    if prefix.origin is None or prefix.origin.entry_id < DUE:
+        return False
+    return prefix.origin.entry_id == DUE or prefix.append_time_ms - publish_time_ms > LATE_MS
+
+
 class ValueTable:
     """The latest values of the keys with a place from `low` to `high - 1`.
 
@@ -142,7 +161,8 @@ class ValueTable:
         for index, key, digest, time_ms, kind in contents_of(entry):
             if self.low <= place_of(key) < self.high:
                 ids = origin, ledger_id, number + index
-                yield key, Value(entry.first_ordinal + index, digest, time_ms, *ids, kind | more)
+                kind |= more | Kind.LATE * _is_late(prefix, time_ms)
+                yield key, Value(entry.first_ordinal + index, digest, time_ms, *ids, kind)
 
     async def entries(self, first: int, end: int) -> AsyncIterator[StoredEntry]:
         """Yield the entries of a compacted read from the ordinal `first` up to `end`."""

@@ -2502,6 +2502,8 @@ class OfferedValue(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
     IS_HELD_BACK_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    REPLACES_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """A hash of the key."""
     ordinal: _builtins.int
@@ -2514,9 +2516,15 @@ class OfferedValue(_message.Message):
     """0 means unknown."""
     number: _builtins.int
     kind: _builtins.int
-    """Bits: 1 tombstone, 2 no key, 4 was delayed, 8 came from a comparison."""
+    """Bits: 1 tombstone, 2 no key, 4 was delayed, 8 came from a comparison, 64 was stored late."""
     is_held_back: _builtins.bool
     """The receiver must not ask for it."""
+    replaces: _builtins.bytes
+    """The digest of a delayed message that the sender stored before this one."""
+    @_builtins.property
+    def scheduled(self) -> Global___Span:
+        """The id that a delayed message had in the schedule."""
+
     def __init__(
         self,
         *,
@@ -2529,10 +2537,12 @@ class OfferedValue(_message.Message):
         number: _builtins.int = ...,
         kind: _builtins.int = ...,
         is_held_back: _builtins.bool = ...,
+        scheduled: Global___Span | None = ...,
+        replaces: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["scheduled", b"scheduled"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_held_back", b"is_held_back", "key", b"key", "kind", b"kind", "ledger_id", b"ledger_id", "number", b"number", "ordinal", b"ordinal", "origin", b"origin", "publish_time_ms", b"publish_time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_held_back", b"is_held_back", "key", b"key", "kind", b"kind", "ledger_id", b"ledger_id", "number", b"number", "ordinal", b"ordinal", "origin", b"origin", "publish_time_ms", b"publish_time_ms", "replaces", b"replaces", "scheduled", b"scheduled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

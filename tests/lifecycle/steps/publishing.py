@@ -26,7 +26,9 @@ async def publish(world: World, topic: Topic) -> None:
 @step(2, open_topics)
 async def publish_delayed(world: World, topic: Topic) -> None:
     """Publish messages that become due during the next steps."""
+    sent = {*topic.sent}
     await world.publish(topic, world.random.randint(1, 6), deliver_after=0.2)
+    topic.once_delayed |= topic.sent - sent
 
 
 @step(1.5, open_topics)
@@ -34,6 +36,7 @@ async def publish_for_tomorrow(world: World, topic: Topic) -> None:
     numbers = world.new_messages(topic, world.random.randint(1, 3))
     await world.send_and_wait(await world.producer(topic), numbers, deliver_after=DAY_S)
     topic.delayed.update(numbers)
+    topic.once_delayed.update(numbers)
 
 
 @step(1.5, lambda world: [topic for topic in open_topics(world) if topic.delayed])

@@ -20,7 +20,7 @@ from tests.lifecycle.steps.registry import logs, open_topics, step, topics
 from tests.lifecycle.steps.replication import until_logs_are_refilled, until_settings_agree
 from tests.lifecycle.steps.retaining import publish_to_log
 from tests.lifecycle.workers import Puller, Worker
-from tests.lifecycle.world import Backup, World, full
+from tests.lifecycle.world import Backup, World, full, key_of
 
 
 def restorable(world: World) -> list[Site]:
@@ -189,6 +189,8 @@ async def _after_restore_beside_peer(world: World, site: Site, backup: Backup) -
         else:
             with suppress(ResourceExists):
                 await site.admin.topics.create(full(topic), topic.partitions)
+        keys = {*map(key_of, topic.once_delayed)}
+        topic.ahead_of_refill |= {one for one in topic.sent if key_of(one) in keys}
         # Lost delayed messages, and their moves, come back only when they are due.
         for one in sorted(world.sites, key=lambda one: one is site):
             await release_at(world, topic, one)

@@ -1,6 +1,7 @@
 """`magnetar restore` as a process, with real bookies, from the backup of a standalone."""
 
 import json
+import os
 import re
 import select
 import shutil
@@ -86,7 +87,9 @@ def files(folder: Path) -> dict[Path, bytes]:
 
 
 def objects(store: Path) -> set[Path]:
-    return {*store.glob("*/ledgers/*/*")}
+    """Return the offloaded objects. Unlike `glob`, `os.walk` accepts that folders vanish."""
+    found = (Path(folder, name) for folder, _, names in os.walk(store) for name in names)
+    return {one for one in found if one.relative_to(store).parts[1:-2] == ("ledgers",)}
 
 
 @pytest.fixture(scope="module")

@@ -245,6 +245,18 @@ class OffloadWatch:
         if self.plan.long_outage_s is not None:
             self._world.loop.after(self.plan.long_outage_s, begin)
 
+    async def serve_until(self, what: str, condition: Callable[[], bool]) -> None:
+        """Interrupt a long outage until the condition holds."""
+        deadline_s, is_lifted = self._world.loop.time() + 2 * FINISH_S, False
+        while not condition():
+            if self._is_in_long_outage and not is_lifted:
+                self.service.faults[DOWN] -= 1
+                is_lifted = True
+            if self._world.loop.time() > deadline_s:
+                raise SimulationError(f"not in time: {what}")
+            await asyncio.sleep(0.1)
+        self.service.faults[DOWN] += is_lifted
+
     async def end_long_outage(self) -> None:
         """Require that publishing needs no object store, and bring the store back."""
         if self._is_in_long_outage:

@@ -25,6 +25,7 @@ from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 METADATA, ALL_DISKS, UNNOTICED = "restore_metadata", "restore_all_disks", "restore_unnoticed"
 RESTORES = 2
 MESSAGES_BETWEEN = 60
+REFUSED_S = 1.0
 
 
 class RestoredBroker(KafkaBroker):
@@ -87,6 +88,16 @@ class RestoreWorld(ClusterWorld):
             await asyncio.sleep(0.1)
             self.is_restoring = False
             self._start_servers()
+            await self._first_load()
+
+    async def _first_load(self) -> None:
+        """Let the topic load, for which it needs the store once after a restore (O7)."""
+        if self.offloads is not None and self.offloads.plan.long_outage_s is not None:
+            confirmed = self.reference.confirmed
+            await asyncio.sleep(REFUSED_S)
+            await self.offloads.serve_until(
+                "the topic loads after a restore", lambda: self.reference.confirmed > confirmed + 1
+            )
 
     async def _publish_some(self, is_ready: Callable[[], bool]) -> None:
         enough = self.reference.confirmed + self._chance.randint(1, MESSAGES_BETWEEN)

@@ -22,7 +22,7 @@ from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp.methods import Method
 from broker.protocols.mqtt import fields as mqtt
 from magnetar.admin.acl_values import Acl
-from magnetar.errors import NotSupported
+from magnetar.errors import EntryDamaged, NotSupported
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import QUICK, access, client, prepare
 from tests.broker.peers.sites import eventually
@@ -166,6 +166,18 @@ async def test_forwarding_goes_on_after_a_ledger_that_a_restore_lacks(empty_clus
     await worker.consume("full", no_ack=True)
 
     assert await worker.bodies(1) == [b"kept"]
+
+
+async def test_a_damaged_entry_from_before_a_restore_is_not_skipped(empty_cluster, worker):
+    device = await empty_cluster.client()
+    await device.publish("a", b"damaged")
+    log = empty_cluster.topic.log
+    await log.managed.update_record(
+        lambda x: replace(x, gaps=replace(x.gaps, restored_below=x.last_ledger_id + 1))
+    )
+
+    with pytest.raises(EntryDamaged):
+        await log.end_of_restored_hole(0, EntryDamaged("no copy is intact"))
 
 
 async def test_doctor_names_the_queue_that_refuses_messages(empty_cluster, worker):

@@ -29,6 +29,9 @@ from tests.client.entry.pulsar_batches import batch, foreign, single
 SHORT = {"retention_minutes": 0, "max_ledger_entries": 1, "tombstone_retention_ms": 0}
 PRICES = "persistent://public/default/prices"
 TEN = {f"k{number}": "1" for number in range(10)}
+HOUR_MS = 3_600_000
+DUE_HOURS = {"delayed": 700_000, "other": 700_001}
+"""The payloads of delayed messages, and their due times in hours since the epoch."""
 
 
 async def put(site, topic=TOPIC, /, *, together=False, options=None, **values) -> None:
@@ -273,6 +276,91 @@ async def test_a_lost_value_that_returns_does_not_replace_a_newer_one(tmp_path):
 
         assert not (await west.fail_over()).gaps
         assert await table(east) == await table(west) == {"first": "1", "k": "new"}
+        assert await backlog(east) == await backlog(west) == 3
+
+
+async def release(site, value: str) -> None:
+    """Make the delayed message with this payload due, and wait until it is in the log."""
+    topic = await site.topic()
+    end = topic.log.end_ordinal
+    listed = (await site.admin.schedule.list(TOPIC)).messages
+    (found,) = [one for one in listed if one.deliver_at_ms // HOUR_MS == DUE_HOURS[value]]
+    await site.admin.schedule.move(TOPIC, found.scheduled_id, site.node.broker.clock.wall_ms())
+    await eventually(lambda: topic.log.end_ordinal > end)
+
+
+async def put_delayed(site, value: str) -> None:
+    await put(site, options={"deliver_at": DUE_HOURS[value] * HOUR_MS}, k=value)
+
+
+async def agreed(east, west) -> str:
+    """Fail over, which compares the values, and return that of the key `k` at both sites."""
+    await settle(east, west)
+    assert not (await west.fail_over()).gaps
+    await settle(east, west)
+    values = await table(east)
+    assert values == await table(west)
+    return values["k"]
+
+
+@pytest.mark.parametrize("writer", ["east", "west"])
+@pytest.mark.extended
+async def test_a_delayed_message_that_a_restored_site_stores_late_replaces_no_newer_value(
+    tmp_path, writer
+):
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, first="1")
+        await compact(east)
+        await put_delayed(east, "delayed")
+        await settle(east, west)
+        backup = await east.back_up()
+        await settle(east, west)
+        await release(east, "delayed")
+        await settle(east, west)
+        await put(east if writer == "east" else west, k="newer")
+        await settle(east, west)
+
+        await east.restore(backup)
+        await settle(east, west)
+        if await east.admin.schedule.count(TOPIC):
+            await release(east, "delayed")
+
+        assert await agreed(east, west) == "newer"
+        assert await backlog(east) == await backlog(west) == 3
+
+
+@pytest.mark.extended
+async def test_a_delayed_message_replaces_an_older_value_that_arrives_late(tmp_path, monkeypatch):
+    monkeypatch.setattr("broker.topic.replication.value_table.LATE_MS", 0)
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, first="1")
+        await compact(east)
+        await put_delayed(east, "delayed")
+        await settle(east, west)
+        await east.cut_off(west)
+        await west.cut_off(east)
+        await put(east, k="older")
+        await release(east, "delayed")
+        await release(west, "delayed")
+
+        assert await agreed(east, west) == "delayed"
+
+
+@pytest.mark.extended
+async def test_sites_that_stored_delayed_messages_in_opposite_orders_agree(tmp_path):
+    async with two_sites(tmp_path) as (east, west):
+        await put(east, first="1")
+        await compact(east)
+        await put_delayed(east, "delayed")
+        await put_delayed(east, "other")
+        await settle(east, west)
+        await east.cut_off(west)
+        await west.cut_off(east)
+        for site, order in ((east, ("delayed", "other")), (west, ("other", "delayed"))):
+            for value in order:
+                await release(site, value)
+
+        assert await agreed(east, west) in DUE_HOURS
         assert await backlog(east) == await backlog(west) == 3
 
 
