@@ -25,6 +25,8 @@ THREADS: Final = 8
 UNFINISHED: Final = ".unfinished"
 SYNC_BYTES: Final = 8 << 20
 """A put syncs this often, because one large sync would delay a bookie on the same disk."""
+BUFFER_BYTES: Final = 4 << 20
+"""A longer read may be for a whole object, so it gets no buffer of that length in advance."""
 _CREATE_ATTEMPTS: Final = 10
 _NO_SUCH_FILE: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
 
@@ -61,10 +63,13 @@ class FolderStore:
             raise
 
     async def get(self, key: str, offset: int, length: int) -> bytes:
-        found = await self._run(f"read {key}", partial(self._read, self._path(key), offset, length))
+        # glibc keeps freed memory per thread, so the reading threads allocate no blocks.
+        buffer = bytearray(length if length <= BUFFER_BYTES else 0)
+        read = partial(self._read, self._path(key), offset, length, buffer)
+        found = await self._run(f"read {key}", read)
         if found is None:
             raise ObjectNotFound(f"cannot read {key} in {self._root}: there is no such file")
-        return found
+        return bytes(found)
 
     async def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         check_key(folder)
@@ -113,10 +118,14 @@ class FolderStore:
         except OSError as error:
             raise ObjectStoreError(f"{failed}: {error.strerror or error}") from error
 
-    def _read(self, path: Path, offset: int, length: int) -> bytes | None:
+    def _read(
+        self, path: Path, offset: int, length: int, buffer: bytearray
+    ) -> bytes | memoryview | None:
         try:
             with path.open("rb") as file:
                 file.seek(offset)
+                if buffer:
+                    return memoryview(buffer)[: file.readinto(buffer)]
                 return file.read(max(min(length, os.fstat(file.fileno()).st_size - offset), 0))
         except _NO_SUCH_FILE:
             _check_root(self._root)
