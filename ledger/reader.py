@@ -17,11 +17,13 @@ from typing import Final, NamedTuple
 from ledger.distribution import write_set
 from ledger.invariant import invariant
 from ledger.wire import NEGATIVES, ReadReply, ReadRequest, Status, StoredEntry
-from magnetar.errors import EntryDamaged, EntryNotFound, EntryUnknown, LedgerError
+from magnetar.errors import EntryDamaged, EntryNotFound, EntryUnknown, LedgerError, LedgerNotFound
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import Fragment, LedgerMetadata
 
 MAX_PARALLEL_RUNS: Final = 16
+LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
+"""The read errors that mean that an entry is lost, and not merely unavailable."""
 
 
 class RunRead(NamedTuple):

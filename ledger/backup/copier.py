@@ -17,9 +17,9 @@ from ledger.offload.layout import ObjectBuilder, ObjectDamaged
 from ledger.offload.reader import check_matches
 from ledger.offload.store import OffloadStore
 from ledger.offload.transfer import Pace, entries_of
+from ledger.reader import LOST
 from magnetar.errors import (
     EntryDamaged,
-    EntryNotFound,
     EntryUnknown,
     InvalidFrame,
     LedgerNotFound,
@@ -32,7 +32,6 @@ from metadata.topics import LedgerInfo, TopicRecord
 
 MAX_SEGMENTS: Final = 32
 """A ledger that grew between so many backups is copied whole again."""
-LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
 
 _Entries = Callable[[EntryId], AsyncIterator[Sequence[bytes]]]
 

@@ -26,7 +26,7 @@ from ledger.backup.manifest import (
     encode_manifest,
     encode_summary,
 )
-from ledger.offload.layout import ObjectDamaged, ObjectIndex
+from ledger.offload.layout import ObjectDamaged
 from ledger.offload.transfer import LedgerObject, Pace, unpaced, within
 from magnetar.admin.backup_values import BackupList, StoredBackup
 from magnetar.concurrency.together import for_each
@@ -133,7 +133,8 @@ class BackupRepository:
     ) -> None:
         """Check every byte of a segment. Raises ObjectDamaged or ObjectNotFound."""
         index = await self.segment(series, ledger_id, segment.name).verify(segment.size_bytes, pace)
-        _check_matches(index, ledger_id, segment)
+        if not index.matches(ledger_id, segment.entries):
+            raise ObjectDamaged(f"segment {segment.name} of ledger {ledger_id} has other entries")
 
     async def delete_except(
         self,
@@ -222,8 +223,3 @@ def _is_summary(key: str) -> bool:
     """An unfinished put leaves a key with a suffix, and no id has a dot."""
     parts = key.split("/")
     return len(parts) == 4 and parts[2] == "summaries" and "." not in parts[3]
-
-
-def _check_matches(index: ObjectIndex, ledger_id: LedgerId, segment: Segment) -> None:
-    if (index.ledger_id, range(index.first_entry, index.end_entry)) != (ledger_id, segment.entries):
-        raise ObjectDamaged(f"segment {segment.name} of ledger {ledger_id} has other entries")

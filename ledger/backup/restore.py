@@ -274,7 +274,7 @@ class Restore:
         for segment in ledger.segments:
             source = self._repository.segment(self._summary.series, ledger.ledger_id, segment.name)
             index = await self._retried(partial(source.read_index, segment.size_bytes))
-            if not _has(index, ledger.ledger_id, segment.entries):
+            if not index.matches(ledger.ledger_id, segment.entries):
                 raise ObjectDamaged(f"{source.key} has other entries than its name says")
             for info in index.blocks:
                 block = await self._retried(partial(source.read_block, info))
@@ -347,7 +347,7 @@ class Restore:
             source = await store.object(ledger.ledger_id, upload.name)
             with suppress(ObjectDamaged, ObjectNotFound):
                 index = await source.verify(upload.size_bytes)
-                return index if _has(index, ledger.ledger_id, range(ledger.entries)) else None
+                return index if index.matches(ledger.ledger_id, range(ledger.entries)) else None
         return None
 
     async def _replace_offloads(self, name: str) -> None:
@@ -360,10 +360,6 @@ class Restore:
         record = replace(record, ledgers=tuple(infos), offload_below=below, doomed_ledgers=())
         await self._confirm()
         await topics.update(record, version)
-
-
-def _has(index: ObjectIndex, ledger_id: LedgerId, entries: range) -> bool:
-    return (index.ledger_id, range(index.first_entry, index.end_entry)) == (ledger_id, entries)
 
 
 def _names_objects(record: TopicRecord) -> bool:

@@ -92,6 +92,10 @@ class ObjectIndex:
     def _blocks_bytes(self) -> int:
         return self.blocks[-1].offset + self.blocks[-1].size_bytes
 
+    def matches(self, ledger_id: LedgerId, entries: range) -> bool:
+        """Return whether the object has exactly these entries of this ledger."""
+        return (self.ledger_id, range(self.first_entry, self.end_entry)) == (ledger_id, entries)
+
     def block_of(self, entry_id: EntryId) -> int:
         """Return the number of the block that has this entry."""
         return bisect_right(self.blocks, entry_id, key=lambda block: block.first_entry) - 1

@@ -148,7 +148,7 @@ class OffloadedReader:
 
 def check_matches(index: ObjectIndex, info: LedgerInfo) -> None:
     """Raise ObjectDamaged unless the index is that of an object with this whole ledger."""
-    if (index.ledger_id, index.first_entry, index.end_entry) != (info.ledger_id, 0, info.entries):
+    if not index.matches(info.ledger_id, range(info.entries)):
         raise ObjectDamaged(
             f"the object of ledger {info.ledger_id} has the entries {index.first_entry} to"
             f" {index.end_entry - 1} of ledger {index.ledger_id}, not its {info.entries:,} entries"

@@ -14,12 +14,11 @@ from typing import Final
 from broker.topic.log.memory_log import AnyLog
 from broker.topic.log.stored_entry import StoredEntry, parse_stored
 from ledger.position import Position
+from ledger.reader import LOST as LOST
 from magnetar.errors import EntryDamaged, EntryNotFound, LedgerNotFound, MagnetarError
 from magnetar.ids import EntryId
 from metadata.topics import LedgerInfo
 
-LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
-"""The read errors that mean that an entry is lost, and not merely unavailable."""
 MAX_CONCURRENT_READS: Final = 64
 
 
