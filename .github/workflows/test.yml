@@ -1,0 +1,41 @@
+# What every change must pass. It runs the same targets as .ci/run.
+name: Test
+
+on:
+  push:
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    env:
+      PYTEST_ADDOPTS: --require-programs
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+        with:
+          python: ${{ matrix.python }}
+          system-packages: test
+          conda-program: actionlint
+      - run: make test
+      - run: make test-extended
+      - run: make docs
+      - if: failure()
+        uses: ./.github/actions/keep-logs
+        with:
+          name: test-${{ matrix.python }}
