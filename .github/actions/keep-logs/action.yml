@@ -12,6 +12,7 @@ runs:
       run: |
         shopt -s nullglob
         mkdir --parents build
+        # shellcheck disable=SC2024  # the archive is to belong to the runner
         sudo find build "$RUNNER_TEMP"/*.log /tmp/pytest-of-* -type f -size -50M \
           \( -name '*.log' -o -path 'build/differential/*' -o -path 'build/interop/*' \) -print0 \
           | sudo tar --create --gzip --null --files-from - >"$RUNNER_TEMP/logs.tar.gz"
