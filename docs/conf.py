@@ -44,6 +44,7 @@ html_copy_source = False
 html_show_copyright = False
 
 PAGE_LINK = re.compile(r"\]\(([\w/-]+)\.(?:md|rst)\)")
+DIFFERENCES_LINK = re.compile(r"\[these differences\]\((.+?)\)\.\n$")
 
 
 def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
@@ -56,6 +57,13 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
         return
     pages = "\n".join(dict.fromkeys(PAGE_LINK.findall(links)))
     source[0] += f"\n```{{toctree}}\n:hidden:\n\n{pages}\n```\n"
+
+
+def include_differences(app: Sphinx, docname: str, source: list[str]) -> None:
+    """Append the table of a differential test to the page that ends with a link to it."""
+    if link := DIFFERENCES_LINK.search(source[0]):
+        page = Path(app.srcdir, docname).parent / link[1]
+        source[0] += "\n" + "".join(re.findall(r"^\|.*\n", page.read_text(), re.MULTILINE))
 
 
 def unlink_folders(app: Sphinx, doctree: nodes.document) -> None:
@@ -94,6 +102,7 @@ def write_index(app: Sphinx, error: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
+    app.connect("source-read", include_differences)
     app.connect("doctree-read", unlink_folders)
     app.connect("doctree-read", unlink_builtin_type)
     app.connect("autodoc-process-docstring", prepare_docstring, priority=400)

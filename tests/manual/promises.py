@@ -52,7 +52,7 @@ PROMISES: dict[str, dict[str, str]] = {
             "only_a_client_that_does_not_return_has_its_will_published"
         ),
     },
-    "cookbook/rocketmq_clients.md": {
+    "operating/from_rocketmq.md": {
         "A half message is never rolled back for lack of a response": (
             "broker/protocols/rocketmq/transactions::"
             "a_producer_at_another_broker_is_asked_after_the_owner_died"
@@ -76,13 +76,11 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/administration.md": {
         "A member that never returns keeps its backlog": MEMBER_AWAY,
-        "The result is certain": CERTAIN,
     },
     "cookbook/connecting.md": {
         "unless it was never used": "client/sync/forked_programs::what_a_child_inherits"
     },
     "cookbook/consuming.md": {
-        "is never delivered again": ACKNOWLEDGED,
         "a message that is not acknowledged is delivered again after any crash": f"{ACKNOWLEDGED}"
         " features/at_least_once::every_message_is_seen_although_everything_is_killed",
         "No repetition while you have a message": (

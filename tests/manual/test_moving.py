@@ -1,0 +1,103 @@
+"""The commands of the pages on moving over let a client in with the credentials that it had."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import re
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import jwt
+import pulsar
+import pytest
+
+from demo.ports import LOOPBACK, free_port
+from magnetar.admin.values import AccessKey
+from tests.broker.protocols.mqtt.raw import connected
+from tests.broker.protocols.rocketmq.test_access_keys import signing
+from tests.documented_programs import REPOSITORY, run
+from tests.server.standalone import RUN_LIMIT_S, Standalone
+
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(2 * RUN_LIMIT_S)]
+
+KEY = bytes(range(200, 232))
+"""Binary, as Pulsar writes a secret key."""
+
+
+def token_of(role: str) -> str:
+    return jwt.encode({"sub": role}, KEY, "HS256")
+
+
+@pytest.fixture
+def follow(tmp_path, monkeypatch):
+    """Return a function that starts a server, runs a page's commands, and returns the port."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MAGNETAR_TOKEN", token_of("admin"))
+    Path("pulsar.key").write_bytes(KEY)
+    server = Standalone(tmp_path / "data")
+
+    def run_page(system: str, protocol: str) -> int:
+        access = "--access-control enforce --token-key pulsar.key --superuser admin"
+        server.start(f"--{protocol}-port={(port := free_port())}", *access.split())
+        page = (REPOSITORY / f"docs/operating/from_{system}.md").read_text()
+        script = "".join(re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M))
+        path = f'PATH="{Path(sys.executable).parent}:$PATH"\n'
+        run("bash", "-euc", path + script, url=server.url, limit_s=RUN_LIMIT_S)
+        return port
+
+    yield run_page
+    if server.process:
+        server.kill()
+
+
+def test_a_pulsar_consumer_that_moves_last_gets_the_earlier_messages(follow):
+    url, topic = (
+        f"pulsar://{LOOPBACK}:{follow('pulsar', 'pulsar')}",
+        "persistent://shop/orders/paid",
+    )
+    client = pulsar.Client(url, authentication=pulsar.AuthenticationToken(token_of("billing")))
+    try:
+        client.create_producer(topic).send(b"early")
+
+        assert client.subscribe(topic, "billing").receive(30_000).data() == b"early"
+    finally:
+        client.close()
+
+
+async def test_a_device_keeps_its_password_and_its_own_topics(follow):
+    salt = b"twelve bytes"
+    hashed = hashlib.pbkdf2_hmac("sha512", b"secret", salt, 101)
+    stored = f"$7$101${base64.b64encode(salt).decode()}${base64.b64encode(hashed).decode()}"
+    Path("passwd").write_text(f"pump:{stored}\ndashboard:{stored}\n")
+    Path("bridge.password").write_text("a password of the bridge")
+    port = await asyncio.to_thread(follow, "mosquitto", "mqtt")
+    address = SimpleNamespace(host=LOOPBACK, port=port)
+
+    async with (
+        connected(address, user="pump", password="secret") as pump,
+        connected(address, user="dashboard", password="secret") as dashboard,
+    ):
+        assert await dashboard.subscribe("devices/#") == [1]
+        assert await pump.subscribe("devices/#") == [0x87]
+        await pump.publish("devices/pump/state", b"on")
+
+        assert await dashboard.payloads() == [b"on"]
+
+
+async def test_a_rocketmq_group_that_moves_late_gets_what_another_has_consumed(follow):
+    key = AccessKey("shipping-app", "an old secret key")
+    Path("shipping.password").write_text("a password of the user")
+    Path("shipping.secret").write_text(key.secret_key + "\n")
+    port = await asyncio.to_thread(follow, "rocketmq", "rocketmq")
+    node = SimpleNamespace(rocketmq_address=f"{LOOPBACK}:{port}")
+
+    async with signing(node, key, namespace="") as client:
+        await client.send("parcels", b"early")
+        for group in ("first", "late"):
+            [message] = await client.take("parcels", 1, group=group)
+            await client.ack(message, group=group)
+
+            assert message.body == b"early"
