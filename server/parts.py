@@ -13,7 +13,13 @@ import random
 import secrets
 import socket
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+)
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -34,6 +40,7 @@ from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.file_disk import FileDisk, write_durably
 from magnetar.runtime.folder_store import FolderStore
 from magnetar.runtime.network import Address, Network
+from magnetar.runtime.ports import cannot_listen, open_sockets
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime.tls import Tls
 from magnetar.setting import Number, with_settings
@@ -397,6 +404,30 @@ def _with_secrets_key(security: Security, data: Path) -> Security:
     return replace(security, access=replace(security.access, secrets_key=str(file)))
 
 
+def _require_free_ports(settings: Standalone) -> None:
+    """Raise OSError unless all ports of a standalone server can be opened together."""
+    ports = {
+        "--port": settings.listen.port,
+        "--http-port": settings.admin_listen.port,
+        "--tls-port": settings.security.tls_port,
+        "--pulsar-port": settings.pulsar_port,
+        "--kafka-port": settings.kafka_port,
+        "--amqp-port": settings.amqp_port,
+        "--mqtt-port": settings.mqtt_port,
+        "--rocketmq-port": settings.rocketmq_port,
+    }
+    with ExitStack() as stack:
+        for option, port in ports.items():
+            if not port:
+                continue
+            address = Address(settings.listen.host, port)
+            try:
+                for opened in open_sockets(address):
+                    stack.enter_context(opened)
+            except OSError as error:
+                raise cannot_listen(address, option, error) from error
+
+
 def running_only_bookie(
     data: Path, store: MetadataStore, settings: Settings | None = None, accept_loss: bool = False
 ) -> AbstractAsyncContextManager[BookieNode]:
@@ -425,6 +456,8 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     tls = settings.security.load_tls(
         settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
     )
+    if not settings.data.exists():
+        _require_free_ports(settings)  # so that a failed first start leaves no folder
     async with AsyncExitStack() as stack:
         embedded = EmbeddedStore.open(_folder(settings.data / "metadata"), clock, end_process)
         stack.push_async_callback(embedded.close)
@@ -461,7 +494,9 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         )
         assert node.admin_address is not None
         scheme, page = "http" if tls is None else "https", node.admin_address.for_local_clients
+        url = f"magnetar+tls://{node.tls_address}" if tls else f"magnetar://{node.address}"
         yield (
             f"the console is at {scheme}://{page}/console\n"
+            f"Magnetar's clients connect to {url}\n"
             f"{_other_protocols(node)}magnetar standalone ready on {node.address}"
         )

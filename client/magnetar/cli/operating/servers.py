@@ -31,6 +31,8 @@ from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.server_packages import load_server_packages
 
 LOOPBACK = "127.0.0.1"
+USUAL_PORTS = {"pulsar": 6655, "kafka": 9092, "amqp": 5672, "mqtt": 1883, "rocketmq": 8081}
+"""The ports of `--all-protocols`. Pulsar's own 6650 is the default of `--port`."""
 
 MetadataUrl = Annotated[
     str,
@@ -94,6 +96,15 @@ KafkaPort = Annotated[int | None, _protocol_port("kafka", "Kafka's clients")]
 AmqpPort = Annotated[int | None, _protocol_port("amqp", "RabbitMQ's clients")]
 MqttPort = Annotated[int | None, _protocol_port("mqtt", "MQTT, also over WebSocket,")]
 RocketMqPort = Annotated[int | None, _protocol_port("rocketmq", "RocketMQ 5's clients")]
+AllProtocols = Annotated[
+    bool,
+    typer.Option(
+        "--all-protocols",
+        help="Serve the clients of all other systems, as with "
+        + " ".join(f"--{protocol}-port {port}" for protocol, port in USUAL_PORTS.items())
+        + ". Each of these options still changes its port.",
+    ),
+]
 PulsarListeners = Annotated[
     list[str] | None,
     typer.Option(
@@ -230,6 +241,7 @@ def standalone(
     host: Host = LOOPBACK,
     port: Port = 6650,
     http_port: Annotated[int, _http_port("STANDALONE")] = 8080,
+    all_protocols: AllProtocols = False,
     pulsar_port: PulsarPort = None,
     kafka_port: KafkaPort = None,
     amqp_port: AmqpPort = None,
@@ -250,6 +262,7 @@ def standalone(
     from server.parts import Standalone, serve_standalone
     from server.process import run
 
+    usual = USUAL_PORTS if all_protocols else {}
     host = listening_host(host)
     settings = Standalone(
         data,
@@ -259,11 +272,11 @@ def standalone(
         accept_loss,
         _set_values(context, "standalone", changes),
         _security(context),
-        pulsar_port,
-        kafka_port,
-        amqp_port,
-        mqtt_port,
-        rocketmq_port,
+        usual.get("pulsar") if pulsar_port is None else pulsar_port,
+        usual.get("kafka") if kafka_port is None else kafka_port,
+        usual.get("amqp") if amqp_port is None else amqp_port,
+        usual.get("mqtt") if mqtt_port is None else mqtt_port,
+        usual.get("rocketmq") if rocketmq_port is None else rocketmq_port,
         ObjectStores.of(context.params, create_folders=True),
     )
     run(lambda: serve_standalone(settings))
