@@ -7,32 +7,49 @@ SHELL := bash
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
 installed := .venv/.set-up
+requirements := pyproject.toml constraints.txt scripts/setup
+install = PYTHON="$(PYTHON)" scripts/setup
+
+# The set-up compiles no library, so Python must keep what it compiles at the first import.
+unexport PYTHONDONTWRITEBYTECODE
+# Servers that start together would each compile the same modules.
+compile = $(python) -m compileall -q $(packages) && $(python) -c 'import magnetar.cli.app, server.parts'
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
 
-setup: $(installed) ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
+setup: test-bytecode ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
 
 ifeq ($(origin PYTHON),command line)
-.PHONY: $(installed)
+.PHONY: $(installed) .venv/.demo-set-up .venv/.playground-set-up
 endif
 
-$(installed): pyproject.toml constraints.txt scripts/setup
-	@PYTHON="$(PYTHON)" scripts/setup
+$(installed): $(requirements)
+	@$(install)
+	@touch .venv/.demo-set-up .venv/.playground-set-up
 
-# As pip does for a package. With PYTHONDONTWRITEBYTECODE, each process would compile all it imports.
+.venv/.demo-set-up: $(requirements)
+	@$(install) server
+	@touch $@
+
+.venv/.playground-set-up: $(requirements)
+	@$(install) server 'confluent-kafka[avro]' paho-mqtt pika
+	@touch $@
+
 bytecode: $(installed)
-	@$(python) -m compileall -q $(packages)
+	@$(compile)
 
-# pytest compiles the tests in its own way. Without its cache, each worker would repeat that.
+# Collecting the tests compiles them and what they import. Otherwise each worker would do that.
 # The run that follows reports any error.
 test-bytecode: bytecode
-	@env -u PYTHONDONTWRITEBYTECODE $(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
+	@$(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
 
-demo: bytecode ## Send flights through a cluster, kill a bookie and a broker, compare the result
+demo: .venv/.demo-set-up ## Send flights through a cluster, kill a bookie and a broker, compare the result
+	@$(compile)
 	@$(python) -m demo
 
-playground: bytecode ## Run a local cluster with sample traffic and print its console's address; Ctrl-C stops it
+playground: .venv/.playground-set-up ## Run a local cluster with sample traffic and print its console's address; Ctrl-C stops it
+	@$(compile)
 	@$(python) -m demo.playground
 
 zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
@@ -100,7 +117,7 @@ bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same d
 	@$(python) -m bench
 
 bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (needs `scripts/system-packages peers` and micromamba)
-	@$(python) -m pip install --quiet --disable-pip-version-check --constraint constraints.txt -e '.[peers]'
+	@scripts/setup peers
 	@$(python) -m bench.peers
 
 proto: $(installed) ## Generate the committed code from proto/
@@ -110,7 +127,7 @@ reference: $(installed) ## Generate the pages on commands, settings and metrics 
 	@$(python) scripts/write_reference.py
 
 .venv/.docs-set-up: $(installed)
-	@$(python) -m pip install --quiet --disable-pip-version-check --constraint constraints.txt -e '.[docs]'
+	@scripts/setup docs
 	@touch $@
 
 # Built from scratch, because an incremental build does not check the links of unchanged pages.
