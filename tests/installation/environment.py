@@ -11,11 +11,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from magnetar.cli.operating.servers import USUAL_PORTS
 from tests.server.processes import discard_log, wait_until_ready
 
 INSTALLING_LIMIT_S = 600
 RUN_LIMIT_S = 120
 READY = re.compile(r"ready on (\S+:\d+)")
+
+
+def wheel_of(packages: Path, name: str = "magnetar") -> Path:
+    (found,) = packages.glob(f"{name}-*.whl")
+    return found
 
 
 class Environment:
@@ -25,9 +31,11 @@ class Environment:
         self._place, self.folder = place, folder
         subprocess.run([sys.executable, "-m", "venv", str(place)], check=True)
         inherited = {
-            name: text for name, text in os.environ.items() if not name.startswith("MAGNETAR_")
+            name: text
+            for name, text in os.environ.items()
+            if not name.startswith(("MAGNETAR_", "AWS_"))
         }
-        self.variables = {**inherited, "PYTHONPATH": str(folder)}
+        self.variables = {**inherited, "PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": ""}
         self.startup_text = ""
         """What the last `standalone` printed until it was ready."""
 
@@ -57,7 +65,14 @@ class Environment:
 
     def install(self, *what: str) -> None:
         """Run `pip install` with the index that pip is configured to use."""
-        self.run("python", "-m", "pip", "install", "--quiet", *what, limit_s=INSTALLING_LIMIT_S)
+        command = ("-m", "pip", "install", "--quiet", "--no-compile", *what)
+        self.run("python", *command, limit_s=INSTALLING_LIMIT_S)
+
+    def installed(self) -> set[str]:
+        """Return the names of the installed distributions, in lower case."""
+        return {
+            one.name.partition("-")[0].lower() for one in self.site_packages.glob("*.dist-info")
+        }
 
     @contextmanager
     def standalone(self) -> Iterator[str]:
@@ -71,6 +86,8 @@ class Environment:
             "0",
             "--admin-port",
             "0",
+            "--all-protocols",
+            *(f"--{protocol}-port=0" for protocol in USUAL_PORTS),
         ]
         with subprocess.Popen(
             command, cwd=self.folder, env=self.variables, stderr=subprocess.PIPE, text=True

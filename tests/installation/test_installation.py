@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -19,16 +18,19 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from magnetar.cli.server_packages import SERVER_PACKAGES
-from tests.documented_programs import EXAMPLES, URL_IN_README
-from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Environment
-
-REPOSITORY = Path(__file__).resolve().parents[2]
-NOT_COMMITTED = shutil.ignore_patterns(
-    ".git", ".*cache*", ".venv", ".hypothesis", "__pycache__", "build", "dist", "*.egg-info"
+from tests.documented_programs import (
+    EXAMPLES,
+    REPOSITORY,
+    THREE_CLIENTS_PRINT,
+    URL_IN_README,
+    three_clients_with,
+    variables_of,
 )
+from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Environment, wheel_of
+
 README = (REPOSITORY / "README.md").read_text()
 MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
-[INSTALL_FROM_CLONE] = re.findall(r'^ +pip install "(\..*)"', README, re.M)
+[(INSTALL_FROM_CLONE, OTHER_CLIENTS)] = re.findall(r'^ +pip install "(\..*)" (.*)', README, re.M)
 INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
 HOST_IN_MANUAL = "https://git.example.com/"
 FORMER_METADATA = """Metadata-Version: 2.1
@@ -38,17 +40,6 @@ Requires-Dist: magnetar==0.1.0
 """
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
-
-
-@pytest.fixture(scope="module")
-def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A git repository with this tree as it is."""
-    place = tmp_path_factory.mktemp("clone") / "magnetar.git"
-    shutil.copytree(REPOSITORY, place, ignore=NOT_COMMITTED)
-    author = ("-c", "user.name=Test", "-c", "user.email=test@example.com")
-    for arguments in (("init", "--quiet"), ("add", "."), (*author, "commit", "--quiet", "-m", "x")):
-        subprocess.run(["git", *arguments], cwd=place, check=True)
-    return place
 
 
 @pytest.fixture
@@ -71,37 +62,12 @@ def url_means_the_clone(environment: Environment, clone: Path) -> None:
     }
 
 
-@pytest.fixture(scope="module")
-def packages(clone: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the wheels and the source package, built by `make packages`."""
-    folder = tmp_path_factory.mktemp("packages")
-    subprocess.run(
-        [
-            "make",
-            "--silent",
-            "packages",
-            f"python={sys.executable}",
-            f"PACKAGES={folder}",
-            "installed=",
-        ],
-        cwd=clone,
-        check=True,
-        timeout=INSTALLING_LIMIT_S,
-    )
-    return folder
-
-
 def write_own_modules(folder: Path) -> None:
     for name in SERVER_PACKAGES[::2]:
         (folder / name).mkdir()
         (folder / name / "__init__.py").write_text("owner = 'the user'\n")
     for name in SERVER_PACKAGES[1::2]:
         (folder / f"{name}.py").write_text("owner = 'the user'\n")
-
-
-def wheel_of(packages: Path, name: str = "magnetar") -> Path:
-    (found,) = packages.glob(f"{name}-*.whl")
-    return found
 
 
 def use(environment: Environment, url: str) -> None:
@@ -112,6 +78,12 @@ def use(environment: Environment, url: str) -> None:
     owners = ", ".join(f"{name}.owner" for name in SERVER_PACKAGES)
     program = f"import magnetar.sync, {', '.join(SERVER_PACKAGES)}; print({{{owners}}})"
     assert environment.run("python", "-c", program) == "{'the user'}\n"
+
+
+def use_other_clients(environment: Environment) -> None:
+    """Run the README's first program."""
+    program = three_clients_with(variables_of(environment.startup_text))
+    assert environment.run("python", "-c", program).splitlines() == THREE_CLIENTS_PRINT
 
 
 def open_console(environment: Environment) -> None:
@@ -129,13 +101,14 @@ def test_the_documented_installation_gives_a_cluster(
     requirement: str, environment: Environment, clone: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     began_s = time.monotonic()
-    environment.install(re.sub(r"^\.", str(clone), requirement))
+    environment.install(re.sub(r"^\.", str(clone), requirement), *OTHER_CLIENTS.split())
     installed_s = time.monotonic()
 
     with environment.standalone() as url:
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
         durable_s = time.monotonic()
         use(environment, url)
+        use_other_clients(environment)
 
     with capsys.disabled():
         print(
@@ -150,9 +123,8 @@ def test_the_client_alone_is_light_and_says_what_servers_need(
 ) -> None:
     environment.install(INSTALL_CLIENT)
 
-    listed = environment.run("python", "-m", "pip", "list", "--format", "freeze").lower()
     refusal = environment.run("magnetar", "standalone", "--data", "data", fails=True)
-    assert not re.search(r"^(kazoo|rocksdict|aiohttp|uvloop)=", listed, re.M)
+    assert not environment.installed() & {"kazoo", "rocksdict", "aiohttp", "uvloop"}
 
     environment.run(*shlex.split(refusal.rpartition("to add them, run: ")[2]))
     with environment.standalone() as url:
@@ -164,13 +136,14 @@ def test_a_built_package_stands_beside_modules_of_the_same_names(
     environment: Environment, packages: Path
 ) -> None:
     """The user's modules are installed here, as those of another distribution would be."""
-    environment.install(f"magnetar[server] @ {wheel_of(packages).as_uri()}")
+    environment.install(f"magnetar[server] @ {wheel_of(packages).as_uri()}", *OTHER_CLIENTS.split())
     write_own_modules(environment.site_packages)
     del environment.variables["PYTHONPATH"]
 
     with environment.standalone() as url:
         environment.run("magnetar", "produce", "greetings", "-m", "hello")
         use(environment, url)
+        use_other_clients(environment)
         open_console(environment)
 
 
