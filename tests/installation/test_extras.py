@@ -101,6 +101,8 @@ def test_the_error_names_the_extra_that_makes_a_program_work(
 ) -> None:
     program = ROUND_TRIP + {"json": JSON, "avro": AVRO, "tracing": TRACING, "s3": S3}[extra]
     command = ("python", "-c", program, url, s3.new_bucket(), s3.endpoint)
+    if extra == "json":  # some releases of typer need Pydantic themselves
+        client.run("python", "-m", "pip", "uninstall", "--quiet", "--yes", "pydantic")
 
     error = client.run(*command, fails=True).splitlines()[-1]
     assert f"pip install 'magnetar[{extra}]'" in error
