@@ -82,7 +82,13 @@ def counted_ledger_ids(monkeypatch) -> None:
     monkeypatch.setattr("ledger.driver.FreshIds", counting)
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
     """Keep the garbage collector from scanning the collected tests and modules again and again."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+        gc.collect()
+        gc.freeze()
