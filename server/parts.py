@@ -144,9 +144,10 @@ class Broker:
     stores: ObjectStores = field(default_factory=ObjectStores)
 
 
-def _folder(path: Path) -> Path:
+def data_folder(path: Path) -> Path:
+    """Create a missing folder so that other users cannot read its messages or the cluster key."""
     try:
-        path.mkdir(parents=True, exist_ok=True)
+        path.mkdir(0o770, parents=True, exist_ok=True)
     except OSError as error:
         raise InvalidArgument(f"cannot use {path} as data folder: {error.strerror}") from error
     return path
@@ -193,8 +194,8 @@ async def _running_bookie(
     clock: Clock,
     guard: PortGuard = UNGUARDED,
 ) -> AsyncIterator[BookieNode]:
-    data = _folder(settings.data)
-    with closing(FileDisk(_folder(data / "log"))) as disk:
+    data = data_folder(settings.data)
+    with closing(FileDisk(data_folder(data / "log"))) as disk:
         own = with_settings(
             BookieSettings(
                 bookie_id=BookieId(settings.bookie_id) or await _bookie_id(data, disk, store),
@@ -209,7 +210,7 @@ async def _running_bookie(
             settings.settings,
             settings.prefix,
         )
-        index = RocksIndex(_folder(data / "index"))
+        index = RocksIndex(data_folder(data / "index"))
         node = BookieNode(
             own,
             store,
@@ -309,7 +310,7 @@ async def serve_metadata(
             " brokers and bookies"
         )
     async with AsyncExitStack() as stack:
-        store = EmbeddedStore.open(_folder(data), on_fatal=end_process)
+        store = EmbeddedStore.open(data_folder(data), on_fatal=end_process)
         stack.push_async_callback(store.close)
         guard = stack.enter_context(security.guard(store.open_session(), tls, listen))
         server = MetadataServer(
@@ -459,7 +460,7 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
     if not settings.data.exists():
         _require_free_ports(settings)  # so that a failed first start leaves no folder
     async with AsyncExitStack() as stack:
-        embedded = EmbeddedStore.open(_folder(settings.data / "metadata"), clock, end_process)
+        embedded = EmbeddedStore.open(data_folder(settings.data / "metadata"), clock, end_process)
         stack.push_async_callback(embedded.close)
         store = embedded.open_session()
         await initialize_cluster(store, random_bytes=secrets.token_bytes, clock=clock)

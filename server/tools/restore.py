@@ -34,7 +34,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import PolicyRepository
 from server.folder_identity import renew_identity
 from server.object_stores import ObjectStores
-from server.parts import STANDALONE_POLICIES, running_only_bookie
+from server.parts import STANDALONE_POLICIES, data_folder, running_only_bookie
 from server.process import end_process
 from server.tools.connection import Cluster, connected, connected_to, objects_of
 from server.tools.restore_plan import RestorePlan, Target
@@ -127,7 +127,7 @@ class RestoreCommand:
             for name in sorted({*(os.listdir(data) if data.exists() else ())} - _ALLOWED_FILES):
                 raise ResourceExists(f"{data} is not empty: it has {name}; use an empty folder")
             self._require_space(data, manifest)
-            (data / "metadata").mkdir(parents=True, exist_ok=True)
+            data_folder(data / "metadata")
         async with AsyncExitStack() as stack:
             embedded = EmbeddedStore.open(data / "metadata", self._clock, end_process)
             stack.push_async_callback(embedded.close)

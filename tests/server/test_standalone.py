@@ -100,3 +100,11 @@ def test_access_keys_need_no_option_and_survive_a_restart(standalone: Standalone
     with Client(standalone.url) as client:
         assert client.admin.users.reencrypt_access_keys() == 0  # with another key, this raises
     assert (standalone.data / "secrets.key").stat().st_mode & 0o777 == 0o600
+
+
+def test_other_users_cannot_read_a_new_data_folder(standalone: Standalone) -> None:
+    standalone.start()
+
+    modes = [(standalone.data / name).stat().st_mode for name in ("metadata", "bookie")]
+
+    assert not any(mode & 0o007 for mode in modes)
