@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import NotSupported
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -21,9 +20,7 @@ pytestmark = pytest.mark.slow
 def new_url(tmp_path_factory):
     """The URL of a broker of this tree that has joined an older cluster."""
     tree = tmp_path_factory.mktemp("release")
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    environment = {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+    environment = unpack("0.3.0", tree)
     with ProcessCluster(tree / "cluster", brokers=1, environment=environment) as cluster:
         port = free_port()
         command = magnetar("broker", "--metadata", cluster.metadata_url, f"--port={port}")

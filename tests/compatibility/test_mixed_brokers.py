@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 
 import pika
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -22,9 +22,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def old_cluster(tmp_path_factory):
     tree = tmp_path_factory.mktemp("release")
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "01a0faf"])
-    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    environment = {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+    environment = unpack("0.2.0", tree)
     with ProcessCluster(tree / "cluster", brokers=1, environment=environment) as cluster:
         yield cluster
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import subprocess
 from contextlib import ExitStack
 from functools import partial
 
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
@@ -16,6 +15,7 @@ from magnetar.errors import NotSupported
 from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 GROUPS = [f"group-{number}" for number in range(32)]
@@ -24,9 +24,7 @@ GROUPS = [f"group-{number}" for number in range(32)]
 @pytest.fixture
 def brokers(tmp_path):
     """Return the gRPC URL and the Kafka address of the old broker, and those of the new one."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    environment = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    environment = unpack("0.3.0", tmp_path)
     with ExitStack() as stack:
         old = stack.enter_context(
             ProcessCluster(tmp_path / "cluster", brokers=1, environment=environment, kafka=True)

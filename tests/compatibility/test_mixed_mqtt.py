@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 from contextlib import suppress
 from functools import partial
 
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
@@ -18,6 +17,7 @@ from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -25,9 +25,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def brokers(tmp_path):
     """The cluster, and the MQTT address of each broker by its id."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    environment = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    environment = unpack("0.3.0", tmp_path)
     options = {"brokers": 1, "environment": environment, "mqtt": True, "kafka": True}
     with ProcessCluster(tmp_path / "cluster", **options) as cluster:
         ports = {"broker-1": cluster.mqtt_ports["broker-1"], "new": free_port()}

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
@@ -22,6 +22,7 @@ from metadata.store import child_names
 from tests.broker.peers.sites import eventually
 from tests.chaos.traffic import read_log
 from tests.compatibility.test_mixed_sites import NAMESPACE, join
+from tests.releases import unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 SENT = [b"message %d" % number for number in range(5)]
@@ -38,9 +39,7 @@ FAST = "--set=maintenance_interval_s=0.5"
 def older(tmp_path_factory):
     """The environment of a process of release 0.3.0."""
     tree = tmp_path_factory.mktemp("release")
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-    return {"PYTHONPATH": f"{tree}:{tree / 'client'}", "PYTHONSAFEPATH": "1"}
+    return unpack("0.3.0", tree)
 
 
 @contextmanager

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 
 import pytest
 
-from demo.cluster import READY, ROOT, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import ResourceInUse
 from magnetar.runtime.network import Address
 from tests.broker.protocols.rocketmq.raw import WAIT_S, Refused, bodies, connected
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -21,9 +21,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def brokers(tmp_path):
     """The new broker's URL, and the RocketMQ addresses of the old and new broker."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    environment = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    environment = unpack("0.3.0", tmp_path)
     options = {"brokers": 1, "environment": environment, "rocketmq": True}
     with ProcessCluster(tmp_path / "cluster", **options) as cluster:
         ports, port = [cluster.rocketmq_ports["broker-1"], free_port()], free_port()

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from demo.cluster import READY, ROOT, magnetar, tree_environment
+from demo.cluster import READY, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
@@ -19,6 +19,7 @@ from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
+from tests.releases import unpack
 from tests.sim.kafka import wire
 
 pytestmark = pytest.mark.slow
@@ -38,9 +39,7 @@ def kafka_ports():
 
 @pytest.fixture
 def urls(tmp_path, kafka_ports):
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
-    older = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
+    older = unpack("0.3.0", tmp_path)
     found = {}
     with ExitStack() as stack:
         for name, more in (("old", older), ("new", {})):

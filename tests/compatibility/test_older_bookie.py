@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 
 import pytest
 
-from demo.cluster import READY, ROOT, magnetar, tree_environment
+from demo.cluster import READY, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import ProcessFailed, start, stop
 from magnetar import Client, InitialPosition
+from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
 
@@ -23,8 +23,7 @@ async def test_going_back_is_refused_and_loses_nothing(tmp_path):
         children.append(child)
         child.wait_until_ready(READY)
 
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "946a2738"])
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    older = unpack("0.3.0", tmp_path)
     port, children = free_port(), []
     try:
         started("first")
@@ -37,7 +36,7 @@ async def test_going_back_is_refused_and_loses_nothing(tmp_path):
         children[-1].kill()
 
         with pytest.raises(ProcessFailed, match="unsupported format"):
-            started("older", PYTHONPATH=f"{tmp_path}:{tmp_path / 'client'}", PYTHONSAFEPATH="1")
+            started("older", **older)
 
         started("again")
         async with Client(f"magnetar://{LOOPBACK}:{port}") as client:
