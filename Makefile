@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -112,6 +112,10 @@ MINUTES ?= 0
 SITES ?= 1
 chaos: bytecode zookeeper ## Break a real cluster under load (make chaos SEED=1 MINUTES=30 FORM=processes SCENARIO=1,2+6)
 	@$(python) -m tests.chaos --form $(FORM) --seed $(or $(SEED),1) --minutes $(MINUTES) --sites $(SITES) --scenario "$(SCENARIO)"
+
+soak: bytecode zookeeper ## Run all protocols and features under random faults, by default for 90 minutes (make soak MINUTES=20 SEED=1)
+	@MINUTES=$(if $(filter-out 0,$(MINUTES)),$(MINUTES),90) SEED=$(or $(SEED),1) \
+		$(python) -m pytest -s -o faulthandler_timeout=0 tests/chaos/test_long_run.py
 
 bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench

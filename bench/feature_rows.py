@@ -42,7 +42,6 @@ from bench.resize import resize
 from bench.scheduled_killed import scheduled_killed
 from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
-from bench.soak import soak
 from bench.takeover import takeover
 from bench.two_sites import replication, site_outage
 from demo.cluster import ProcessCluster, tree_environment
@@ -349,7 +348,6 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "mqtt-rate": beside_mosquitto,
     "repair": repair,
     "peak-shaving": peak_shaving,
-    "soak": soak,
     "scheduled": scheduled,
     "compaction-killed": compaction_killed,
     "scheduled-killed": scheduled_killed,

@@ -276,14 +276,6 @@ ROWS: Final = (
         (Target("grown_mb", maximum=50), Target("out_of_turn", maximum=0)), runs=1,
     ),
     Row(
-        "soak", "an hour of random kills of bookies and brokers at 200/s", Kind.FEATURE,
-        (
-            Target("lost", maximum=0), Target("repeated", maximum=0),
-            Target("out_of_order", maximum=0), Target("errors", maximum=0),
-        ),
-        runs=1,
-    ),
-    Row(
         "elastic-brokers", "1 → 4 → 1 brokers in a loop, at half load", Kind.FEATURE,
         (*NO_FAULTS, Target("gap_p99_ms", maximum=100), Target("spread", maximum=1.3)), runs=1,
     ),

@@ -58,7 +58,7 @@ class ProcessCluster:
         self.children: dict[str, Child] = {}
         self._started: list[Child] = []
         self._policies = dict(policies or {})
-        self._environment = {**tree_environment(), **(environment or {})}
+        self.environment = {**tree_environment(), **(environment or {})}
         self._options = {"bookie": list(bookie_options), "broker": list(broker_options)}
         self._commands: dict[str, list[str]] = {}
         self.ports: dict[str, int] = {}
@@ -144,7 +144,7 @@ class ProcessCluster:
         for name, value in self._policies.items():
             command += ["--policy", f"{name}={value}"]
         done = subprocess.run(
-            command, env={**os.environ, **self._environment}, capture_output=True, text=True,
+            command, env={**os.environ, **self.environment}, capture_output=True, text=True,
             timeout=INITIALIZE_LIMIT_S, check=False,
         )  # fmt: skip
         if done.returncode:
@@ -166,7 +166,7 @@ class ProcessCluster:
         log = self.directory / f"{name}.log"
         log.write_bytes(b"")
         self._commands[name] = list(command)
-        child = start(name, command, log, self._environment)
+        child = start(name, command, log, self.environment)
         self.children[name] = child
         self._started.append(child)
 

@@ -6,9 +6,10 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from itertools import cycle, islice
-from threading import Thread
+from threading import Event, Thread
 
 import confluent_kafka
 import grpc
@@ -26,6 +27,9 @@ from tests.chaos.mqtt_device import Device
 
 TOPIC = "events"
 POLL_MS = 200
+PROTOCOLS = ("pulsar", "kafka", "amqp", "mqtt", "rocketmq")
+ALL_PORTS = dict.fromkeys(PROTOCOLS, True)
+ACCESS = ["--access-control=enforce", "--token-key=env:CLUSTER_KEY", "--superuser=root"]
 ERRORS = (
     MagnetarError,
     pulsar.PulsarException,
@@ -39,12 +43,23 @@ ERRORS = (
 class Family:
     stores_once = True
     """Whether the protocol lets the broker recognise a repeated write."""
-    reads_in_order = True
+    reads_in_order = writes = True
 
-    def __init__(self, cluster: ProcessCluster, stack: ExitStack, writer: str, reader: str) -> None:
+    def __init__(
+        self,
+        cluster: ProcessCluster,
+        stack: ExitStack,
+        writer: str,
+        reader: str,
+        namespace: str = "public/default",
+    ) -> None:
         """`writer` and `reader` are the tokens of roles that may only produce, or only consume."""
         self.cluster, self.stack, self.writer, self.reader = cluster, stack, writer, reader
+        self.namespace, self.topic = namespace, f"persistent://{namespace}/{TOPIC}"
         self.open()
+
+    def catch_up(self) -> None:
+        """Read without pauses from now on."""
 
 
 class Sdk(Family):
@@ -57,14 +72,36 @@ class Sdk(Family):
             )
             for x in (self.writer, self.reader)
         )
-        self._producer = writer.create_producer(TOPIC, send_timeout_millis=0)
-        self._consumer = reader.subscribe(TOPIC, "sdk")
+        self._producer = writer.create_producer(self.topic, send_timeout_millis=0)
+        self._consumer = reader.subscribe(self.topic, "sdk")
 
     def write(self, payload: bytes) -> None:
         self._producer.send(payload)
 
     def read(self) -> list[bytes]:
-        self._consumer.acknowledge(message := self._consumer.receive(POLL_MS))
+        for message in (found := self._consumer.receive_many(timeout_millis=POLL_MS)):
+            self._consumer.acknowledge_async(message)
+        return [one.data for one in found]
+
+
+class Archive(Family):
+    """A reader that stays so far behind that it gets offloaded messages."""
+
+    writes = False
+    LAG_S = 90
+
+    def open(self) -> None:
+        login = magnetar.AuthenticationToken(self.reader)
+        client = sync.Client(self.cluster.service_url, authentication=login)
+        self.stack.enter_context(client)
+        self._consumer = client.subscribe(self.topic, "archive", receiver_queue_size=50)
+        self._is_hurried = Event()
+        self.catch_up = self._is_hurried.set
+
+    def read(self) -> list[bytes]:
+        message = self._consumer.receive(POLL_MS)
+        self._is_hurried.wait(message.publish_timestamp / 1000 + self.LAG_S - time.time())
+        self._consumer.acknowledge_async(message)
         return [message.data]
 
 
@@ -77,8 +114,8 @@ class Pulsar(Family):
         for one in (writer, reader):
             self.stack.callback(one.shutdown)
         # Only a producer with a name of its own is deduplicated.
-        self._producer = writer.create_producer(TOPIC, "pulsar", send_timeout_millis=0)
-        self._consumer = reader.subscribe(TOPIC, "pulsar")
+        self._producer = writer.create_producer(self.topic, "pulsar", send_timeout_millis=0)
+        self._consumer = reader.subscribe(self.topic, "pulsar")
 
     def write(self, payload: bytes) -> None:
         self._producer.send(payload)
@@ -94,7 +131,7 @@ class Kafka(Family):
             "bootstrap.servers": self.cluster.kafka_servers,
             "security.protocol": "SASL_PLAINTEXT",
             "sasl.mechanism": "PLAIN",
-            "sasl.username": "any",
+            "sasl.username": f"{self.namespace}/any",
             "sasl.password": f"token:{token}",
             "log_level": 0,
         }
@@ -137,7 +174,9 @@ class Amqp(Family):
         if (channel := self._channels.get(token)) is None or not channel.is_open:
             channel is None or self._close(channel)
             login = pika.PlainCredentials("any", f"token:{token}")
-            parameters = pika.ConnectionParameters(LOOPBACK, next(self._ports), credentials=login)
+            parameters = pika.ConnectionParameters(
+                LOOPBACK, next(self._ports), self.namespace, login
+            )
             channel = pika.BlockingConnection(parameters).channel()
             channel.confirm_delivery()
             channel.basic_qos(prefetch_count=100)
@@ -160,7 +199,7 @@ class Amqp(Family):
 class Mqtt(Family):
     def _device(self, client_id: str, token: str, ports: list[int]) -> Device:
         device = self.stack.enter_context(closing(Device(ports, client_id)))
-        device.client.username_pw_set(f"public/default/{TOPIC}/any", f"token:{token}")
+        device.client.username_pw_set(f"{self.namespace}/{TOPIC}/any", f"token:{token}")
         return device
 
     def open(self) -> None:
@@ -195,7 +234,7 @@ class RocketMq(Family):
         self._clients = {
             token: cycle(
                 [
-                    self._call(connections.enter_async_context(connected(x, token)))
+                    self._call(connections.enter_async_context(connected(x, token, self.namespace)))
                     for x in addresses
                 ]
             )

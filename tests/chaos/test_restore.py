@@ -25,8 +25,19 @@ from metadata.topics import TopicRepository
 from server.security import Security
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos import protocol_clients
-from tests.chaos.protocol_clients import ERRORS, TOPIC, Amqp, Kafka, Pulsar, RocketMq, Sdk
-from tests.server.commands import run
+from tests.chaos.protocol_clients import (
+    ACCESS,
+    ALL_PORTS,
+    ERRORS,
+    PROTOCOLS,
+    TOPIC,
+    Amqp,
+    Kafka,
+    Pulsar,
+    RocketMq,
+    Sdk,
+)
+from tests.server.commands import succeed
 from tests.server.standalone import ENVIRONMENT, standalone
 from tests.server.tools.test_restore_command import WAIT_S, until
 from tests.zookeeper_server import running_zookeeper
@@ -35,9 +46,6 @@ __all__ = ["standalone"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-PROTOCOLS = ("pulsar", "kafka", "amqp", "mqtt", "rocketmq")
-ALL_PORTS = dict.fromkeys(PROTOCOLS, True)
-ACCESS = ["--access-control=enforce", "--token-key=env:CLUSTER_KEY", "--superuser=root"]
 ROOT, *TOKENS = (KEY.sign({"sub": role}) for role in ("root", "writer", "reader"))
 POLICIES = {
     "retention_minutes": -1,
@@ -57,12 +65,6 @@ class Mqtt(protocol_clients.Mqtt):
         self._writing = self._device("writer", self.writer, ports)
         self._reading = self._device("reader", self.reader, ports)
         self._reading.subscribe("#", 1)
-
-
-def succeed(*arguments) -> str:
-    status, printed, errors = run(*map(str, arguments))
-    assert status == 0, errors + printed
-    return errors + printed
 
 
 def recording(family):

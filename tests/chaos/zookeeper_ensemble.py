@@ -14,6 +14,7 @@ from tests.zookeeper_server import CLASS_PATH
 SERVERS: Final = 3
 TICK_MS: Final = 500
 START_LIMIT_S: Final = 60.0
+STATUS_LIMIT_S: Final = 5.0
 
 
 class ZooKeeperEnsemble:
@@ -63,17 +64,23 @@ class ZooKeeperEnsemble:
         self.children[name] = start(name, command, folder / "log")
         self._started.append(self.children[name])
 
-    def mode(self, name: str) -> str:
-        """Return `leader` or `follower`, or an empty string while the server does not serve."""
+    def _status(self, name: str) -> dict[str, str]:
+        """Return what the server reports about itself, which is nothing while it does not serve."""
         port = self._client_ports[int(name.rpartition("-")[2]) - 1]
         try:
-            with socket.create_connection((LOOPBACK, port), timeout=1) as link:
+            with socket.create_connection((LOOPBACK, port), timeout=STATUS_LIMIT_S) as link:
                 link.sendall(b"srvr")
                 response = link.makefile().read()
         except OSError:
-            return ""
-        modes = [line.removeprefix("Mode: ") for line in response.splitlines() if "Mode: " in line]
-        return modes[0] if modes else ""
+            return {}
+        return dict(line.split(": ", 1) for line in response.splitlines() if ": " in line)
+
+    def mode(self, name: str) -> str:
+        """Return `leader` or `follower`, or an empty string while the server does not serve."""
+        return self._status(name).get("Mode", "")
+
+    def node_count(self) -> int:
+        return max(int(self._status(name).get("Node count", 0)) for name in self.children)
 
     def named(self, mode: str) -> str:
         """Return the name of a server in this mode, or raise StopIteration."""

@@ -1,7 +1,4 @@
-"""If a message is stored, so are all that were confirmed before it.
-
-The benchmark `soak` runs the same for an hour.
-"""
+"""If a message is stored, so are all that were confirmed before it."""
 
 from __future__ import annotations
 

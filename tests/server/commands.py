@@ -15,3 +15,10 @@ def run(*arguments: str) -> tuple[int, str, str]:
         magnetar(*arguments), capture_output=True, text=True, input="", timeout=RUN_LIMIT_S
     )
     return done.returncode, done.stdout, done.stderr
+
+
+def succeed(*arguments: object) -> str:
+    """Run `magnetar`, require that it succeeds, and return all its output."""
+    status, printed, errors = run(*map(str, arguments))
+    assert status == 0, errors + printed
+    return errors + printed
