@@ -175,6 +175,7 @@ class Log:
         """Return the messages whose whole ledgers are beyond the retention.
 
         In a replicated topic, the age of a ledger that was open at a crash counts from the crash.
+        So it does if the next owner crashed too, before its first maintenance.
         """
         policies = self.policies
         if self.was_refilled or (self.has_group and not policies.retention_minutes):

@@ -116,7 +116,7 @@ async def check_log_at(world: World, log: Log, site: Site, *, with_gone: bool = 
         if with_gone:
             old = found & log.erased(began_ms)
             require(not old, GONE, f"{where} has {listed(old)}, replaced before the maximum lag")
-            crashed_ms = site.crashed_ms if len(world.sites) > 1 else 0
+            crashed_ms = site.crashed_ms if len(world.sites) > 1 or site.crashes > 1 else 0
             old = found & log.expired(began_ms, crashed_ms, compacted=compacted)
             require(not old, GONE, f"{where} has {listed(old)}, beyond the retention")
 

@@ -172,7 +172,7 @@ class Site:
         self.data = Data()
         self._random = random
         self._clock = clock or SystemClock()
-        self.crashed_ms = 0
+        self.crashed_ms = self.crashes = 0
         self._ports = [{name: _reserved_port() for name in PROTOCOLS} for _ in range(brokers)]
         self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
         self._store: EmbeddedStore | None = None
@@ -322,6 +322,7 @@ class Site:
         await (node.abort() if crash else node.stop())
         if crash:
             self.crashed_ms = self._clock.wall_ms()
+            self.crashes += 1
         await session.close()
 
     async def maintain(self, prefix: str = "") -> None:

@@ -41,7 +41,7 @@ from tests.lifecycle.verdict import (
     require,
     until,
 )
-from tests.lifecycle.world import PRODUCER, World, full
+from tests.lifecycle.world import PRODUCER, World, full, key_of
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember, acquired_in, partitions_in
 
@@ -83,7 +83,7 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
     ids = {"producer_id": world.random.getrandbits(60), "producer_epoch": 0, "base_sequence": 0}
     by_partition = defaultdict(list)
     for number in numbers:
-        key, colour = f"key-{number % 7}", colour_of(number).encode()
+        key, colour = key_of(number), colour_of(number).encode()
         headers = [(b"colour", colour), (b"magnetar.tag", colour)]
         record = wire.TIME_MS, key.encode(), b"%d" % number, headers
         by_partition[murmur3_32(key) % partitions].append(record)
@@ -276,6 +276,7 @@ async def consume_with_share_group(world: World, subscription: Subscription) -> 
     topic, group = subscription.topic, subscription.name
     await world.leave(world.workers_of(subscription))
     await world.leave([await world.join(topic, group, Options())])
+    sent = {*topic.sent}
     await world.publish(topic, 10)
     name, missing = TopicName.parse(full(topic)), set()
     user, password = f"{name.tenant}/{name.namespace}/{group}", f"token:{KEY.sign({'sub': group})}"
@@ -299,6 +300,9 @@ async def consume_with_share_group(world: World, subscription: Subscription) -> 
             one.topic_id, one.indexes = joined.topic_id, joined.indexes
         failures = world.model.failures
         subscription.owed = {n for n in subscription.owed if failures[group, n] < DELIVERY_LIMIT}
+        if topic.compacted_keys:  # after a seek, the group may read only the latest values
+            latest = {key_of(n): n for n in sorted(sent)}
+            subscription.owed = {n for n in subscription.owed if n >= latest.get(key_of(n), 0)}
         missing |= subscription.owed
 
         async def has_all() -> None:

@@ -194,6 +194,8 @@ class ValuesWorld(SitesWorld):
     workload = "values"
     record_class = Writes
     site_class = ValuesSite
+    liveness_limit_s = 3 * SitesWorld.liveness_limit_s
+    """With the smallest tables, one comparison takes 20 s, and a change repeats it at each site."""
 
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         super().__init__(seed, keep_trace)

@@ -110,6 +110,7 @@ class SitesWorld:
     workload = "sites"
     record_class = Record
     site_class = Site
+    liveness_limit_s = LIVENESS_LIMIT_S
 
     def __init__(self, seed: int, keep_trace: bool = False) -> None:
         self._seed = seed
@@ -202,7 +203,7 @@ class SitesWorld:
         return [*islice(record.check(cursors), 20)]
 
     async def _until(self, what: str, holds: object) -> None:
-        await self._sites[0].within(what, LIVENESS_LIMIT_S, holds)
+        await self._sites[0].within(what, self.liveness_limit_s, holds)
 
     async def _come_to_rest(self) -> None:
         self.publishing = False
