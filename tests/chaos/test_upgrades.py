@@ -115,7 +115,7 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
             cluster.environment |= environment
             for name in random.sample([*cluster.children], len(cluster.children)):
                 cluster.restart(name)
-                assert version_of(cluster, name) == version
+                assert version_of(cluster, name).startswith(version)  # 0.3.0 says 0.3.0.dev0
                 wait_for_progress()
 
         def has_old_formats() -> bool:
