@@ -15,7 +15,7 @@ from broker.service.administration.groups.routed import RoutedGroups
 from broker.service.administration.groups.values import OFFSET, ResetTarget
 from broker.service.administration.routing import Routing
 from magnetar.admin.group_values import OffsetReset
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, ResourceNotFound
 from magnetar.runtime.network import Address
 from tests.sim.broker_process import BROKER_PORT
 from tests.sim.client_process import Stream
@@ -52,9 +52,14 @@ class Resetter(Client):
         broker, other = (x.name for x in self.random.sample(world.brokers, 2))
         committed = self.reference.committed
         offset = self.random.randint(max(committed - 5, 0), committed)
-        previewed = await self._call(
-            broker, 0.0, "preview_reset", "public/default", GROUP, ResetTarget(OFFSET, offset, NAME)
-        )
+        target = ResetTarget(OFFSET, offset, NAME)
+        try:
+            previewed = await self._call(
+                broker, 0.0, "preview_reset", "public/default", GROUP, target
+            )
+        except ResourceNotFound:
+            world.consumers_stop = bool(committed)  # without a commit, the group ends with them
+            raise
         try:
             if self.random.random() < 0.6:
                 world.consumers_stop = False
