@@ -11,7 +11,7 @@ from threading import Event, Thread
 from tests.chaos.protocol_clients import ERRORS, Kafka, Mqtt
 
 LIMIT_S = 240
-PAUSE_S = 0.4
+PAUSE_S = 0.8
 PROGRESS = 5
 PAYLOAD_BYTES = 1_000
 
