@@ -778,7 +778,8 @@ class BrokerLimits:
         6 * 3_600_000,
         60_000,
         366 * DAY_MS,
-        "How long a producer with a generated name is remembered after its last use.",
+        "How long a producer with a generated name is remembered after its last use. If the SDK has"
+        " closed it, it is forgotten after a minute.",
     )
     checkpoint_entries: int = setting(
         2_000,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
@@ -15,6 +16,7 @@ from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
     LedgerNotFound,
+    NotEmpty,
     NotFound,
 )
 from magnetar.ids import NO_ENTRY_ID, BookieId, EntryId, LedgerId
@@ -310,9 +312,10 @@ class LedgerRepository:
 
     async def create(self, metadata: LedgerMetadata) -> int:
         """Store a new ledger's record, and return its version. Raises AlreadyExists."""
-        return await create_settled(
-            self.store, paths.ledger(metadata.ledger_id), encode_ledger(metadata)
-        )
+        path, value = paths.ledger(metadata.ledger_id), encode_ledger(metadata)
+        with suppress(NotFound):  # `list` has pruned a folder while ZooKeeper created the next
+            return await create_settled(self.store, path, value)
+        return await create_settled(self.store, path, value)
 
     async def get(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
         """Return a ledger's record and version.
@@ -355,12 +358,28 @@ class LedgerRepository:
             return False
         return True
 
-    async def list(self) -> AsyncIterator[LedgerId]:
-        """Yield all ledger ids in ascending order. The result is not a consistent snapshot."""
-        for high in await child_names(self.store, paths.LEDGERS):
-            for middle in await child_names(self.store, f"{paths.LEDGERS}/{high}"):
-                for low in await child_names(self.store, f"{paths.LEDGERS}/{high}/{middle}"):
+    async def list(self, *, prune: bool = False) -> AsyncIterator[LedgerId]:
+        """Yield all ledger ids in ascending order. The result is not a consistent snapshot.
+
+        With `prune`, delete the empty folders, except the newest. Ids follow the clock, so every
+        start of a broker begins a new folder.
+        """
+        for high in (highs := await child_names(self.store, paths.LEDGERS)):
+            folder, is_used = f"{paths.LEDGERS}/{high}", high == highs[-1]
+            for middle in (middles := await child_names(self.store, folder)):
+                lows = await child_names(self.store, f"{folder}/{middle}")
+                for low in lows:
                     yield paths.ledger_id_of(high, middle, low)
+                if lows or (high, middle) == (highs[-1], middles[-1]):
+                    is_used = True
+                elif prune:
+                    await self._delete_if_empty(f"{folder}/{middle}")
+            if prune and not is_used:
+                await self._delete_if_empty(folder)
+
+    async def _delete_if_empty(self, folder: str) -> None:
+        with suppress(NotFound, NotEmpty):
+            await self.store.delete(folder)
 
     async def read_all(self) -> AsyncIterator[LedgerMetadata]:
         """Yield the records of all ledgers. Ledgers that are deleted during the scan are

@@ -49,10 +49,11 @@ class Auditor:
         """Start an audit if one is due, and repair the remaining ledgers. Raises MetadataError."""
         roster, now_s = self._roster(), self._clock.monotonic_s()
         if roster != self._audited or now_s >= self._due_s:
+            prunes = auditor_of(LedgerId(0), roster) == self._bookie_id  # one bookie is enough
             self._worklist.replace(
                 [
                     ledger_id
-                    async for ledger_id in self._records.list()
+                    async for ledger_id in self._records.list(prune=prunes)
                     if auditor_of(ledger_id, roster) == self._bookie_id
                 ]
             )

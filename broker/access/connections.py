@@ -129,8 +129,12 @@ class ConnectionRegister:
         return {protocol: port.refused_total for protocol, port in self._ports.items()}
 
     async def measure_rates(self, elapsed_s: float) -> None:
-        """Update the rates of all connections. `elapsed_s` is the time since the last call."""
+        """Update the rates of all connections, and drop their closed sessions.
+
+        `elapsed_s` is the time since the last call.
+        """
         for number, connection in enumerate([*self._by_id.values()], 1):
+            connection.forget_closed_sessions()
             for use in connection.uses.values():
                 use.measure_rates(elapsed_s)
             if not number % CONNECTIONS_PER_TURN:

@@ -172,9 +172,14 @@ class Connection:
             session.end(self.error)
             return
         if len(self.sessions) >= self._prune_at:
+            self.forget_closed_sessions()
+        self.sessions.append((tenant, session))
+
+    def forget_closed_sessions(self) -> None:
+        """Drop the closed sessions. Each would keep its topic in memory, even after an unload."""
+        if self.sessions:
             self.sessions = [one for one in self.sessions if not one[1].closed]
             self._prune_at = 2 * len(self.sessions) + SPARE_SESSIONS
-        self.sessions.append((tenant, session))
 
     def end_sessions(self, error: MagnetarError, tenant: str = "") -> None:
         """End the sessions in a tenant, or all sessions."""

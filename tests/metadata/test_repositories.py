@@ -171,6 +171,39 @@ async def test_a_lost_allocation_skips_its_id(faulty: FaultyStore) -> None:
     assert await ledgers.allocate() == 2
 
 
+async def test_pruning_removes_the_empty_folders_of_ledgers_but_the_newest(faulty) -> None:
+    ledgers = LedgerRepository(faulty)
+    kept, newest = 2 << 24 | 1 << 12, 3 << 24 | 1 << 12
+    for ledger_id in (1 << 24, 2 << 24, kept, 2 << 24 | 2 << 12, 3 << 24, newest):
+        await ledgers.create(_ledger(ledger_id))
+        if ledger_id != kept:
+            await ledgers.delete(LedgerId(ledger_id))
+
+    assert [one async for one in ledgers.list(prune=True)] == [kept]
+
+    assert {
+        int(high, 16): await faulty.children(f"{paths.LEDGERS}/{high}")
+        for high in await faulty.children(paths.LEDGERS)
+    } == {2: ["001"], 3: ["001"]}
+    await ledgers.create(_ledger(1 << 24 | 1))
+    assert [one async for one in ledgers.list()] == [1 << 24 | 1, kept]
+
+
+async def test_a_ledger_is_created_although_its_folder_is_pruned_meanwhile(faulty, monkeypatch):
+    create = faulty.create
+
+    async def fail_once(path, _value):
+        monkeypatch.setattr(faulty, "create", create)
+        raise NotFound(path)
+
+    monkeypatch.setattr(faulty, "create", fail_once)
+    ledgers = LedgerRepository(faulty)
+
+    await ledgers.create(_ledger(5))
+
+    assert await ledgers.exists(LedgerId(5))
+
+
 async def test_a_ledger_lives_under_compare_and_set(faulty: FaultyStore) -> None:
     ledgers, metadata, watcher = LedgerRepository(faulty), _ledger(5), Signal()
     ledgers.watch(LedgerId(5), 0, watcher)

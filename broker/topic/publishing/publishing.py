@@ -6,6 +6,7 @@ bookies has stored it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -73,6 +74,10 @@ from metadata.levels import PRIORITIES, entry_formats
 from tenants.policies import TopicPolicies
 
 _DEFAULT_MAX_BYTES = TopicPolicies().max_message_size_bytes
+_GENERATED_NAME = re.compile(r"~\d")
+"""Matches the names that a topic generates. Those of Kafka's or MQTT's producers are used again."""
+CLOSED_NAME_MS = 60_000
+"""How long such a name is remembered after its client has closed the producer."""
 
 NEVER_RESIZED = Layout(0)
 STORED_POLL_S = 0.002
@@ -469,7 +474,11 @@ class Publishing:
             self.admission.leave(session.grant, permanently=permanently)
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
-            self._state.sources.closed(session.source, self._clock.wall_ms())
+            idle_since_ms = self._clock.wall_ms()
+            if permanently and _GENERATED_NAME.match(session.producer_name):
+                # Nothing is resent under this name. Short-lived producers would fill the table.
+                idle_since_ms -= self._limits.automatic_source_idle_ms - CLOSED_NAME_MS
+            self._state.sources.closed(session.source, idle_since_ms)
 
     def publish(self, session: ProducerSession, batch: Buffer) -> None:
         """Validate a session's batch, and then store it or reject it with an error receipt.

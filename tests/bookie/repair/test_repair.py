@@ -15,6 +15,7 @@ from bookie.repair.scrubber import POSITION_NAME, Scrubber
 from bookie.repair.status import RepairStatus
 from ledger.repair.copying import RepairIncomplete
 from ledger.repair.roster import Roster
+from metadata.paths import LEDGERS
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tests.bookie.harness import harness, request
@@ -51,6 +52,18 @@ async def test_only_bookies_that_can_repair_are_elected(parts):
     running["b"] = replace(running["b"], level=1)
 
     assert {auditor_of(ledger_id, Roster(running)) for ledger_id in range(50)} == {"a", "c"}
+
+
+async def test_an_audit_removes_the_folder_of_deleted_ledgers(world, parts):
+    old = await written(world)
+    await parts.records.skip_to(1 << 24)
+    await written(world)
+    await parts.records.delete(old.ledger_id)
+
+    for name in "abc":
+        await Auditor(name, parts, RepairStatus()).run_once()
+
+    assert await world.session.children(LEDGERS) == ["0000000001"]
 
 
 async def test_an_entry_without_a_copy_keeps_the_limbo_until_it_is_given_up(world, parts, bookie):

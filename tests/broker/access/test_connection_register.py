@@ -102,6 +102,19 @@ def test_what_a_connection_remembers_is_bounded(register):
     assert len(connection.sessions) < 50
 
 
+async def test_an_idle_connection_forgets_its_closed_sessions(register):
+    """A closed session refers to its topic, which may have been unloaded."""
+    connection, _ = arrive(register)
+    register.admit(connection, Principal("p", "app"))
+    connection.add_session("public", closed := Ending(print))
+    connection.add_session("public", kept := Ending(print))
+    closed.closed = True
+
+    await register.measure_rates(1)
+
+    assert connection.sessions == [("public", kept)]
+
+
 def test_a_session_that_opens_during_a_close_ends_too(register):
     connection, _ = arrive(register)
     register.admit(connection, Principal("p", "app"))

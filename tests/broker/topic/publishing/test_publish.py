@@ -273,6 +273,24 @@ async def test_automatic_names_are_forgotten_when_idle() -> None:
         assert len(topic.state.sources) == 0
 
 
+async def test_only_a_generated_name_that_its_client_closed_is_forgotten_after_a_minute() -> None:
+    async with world() as made:
+        node, names = await made.broker(), []
+        for name, epoch, permanently in (("", 0, True), ("", 0, False), ("~kafka-1", 1, True)):
+            publisher = await Publisher.open(node, name, epoch)
+            await publisher.publish(b"x")
+            publisher.session.close(permanently=permanently)
+            names.append(publisher.session.producer_name)
+        topic = await node.topic()
+        await topic.maintain()
+        assert topic.state.sources.names == names
+
+        node.clock.wall_offset_ms = 61_000
+        await topic.maintain()
+
+        assert topic.state.sources.names == names[1:]
+
+
 @pytest.mark.parametrize(
     ("kind", "error"),
     [("large", MessageTooLarge), ("mixed", InvalidArgument), ("foreign", InvalidArgument)],
