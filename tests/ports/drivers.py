@@ -378,6 +378,7 @@ class Pulsar(Driver):
 
 class Kafka(Driver):
     protocol = brokers.KAFKA
+    _metadata_timeout_s = POLL_S
 
     @cached_property
     def _failed_logins(self) -> list[kafka.KafkaError]:
@@ -414,12 +415,12 @@ class Kafka(Driver):
         if self._failed_logins:
             raise kafka.KafkaException(self._failed_logins[0])
 
-    @staticmethod
-    def _raise_refused_topic(client, topic: str) -> None:
+    def _raise_refused_topic(self, client, topic: str) -> None:
         """The library keeps waiting for a topic that it may not create."""
         try:
-            error = client.list_topics(topic, POLL_S).topics[topic].error
-        except kafka.KafkaException:  # it is not connected yet
+            error = client.list_topics(topic, self._metadata_timeout_s).topics[topic].error
+        except kafka.KafkaException:  # it is not connected yet, or the machine is busy
+            self._metadata_timeout_s = min(2 * self._metadata_timeout_s, WAIT_S / 10)
             return
         if error and error.name() in ("POLICY_VIOLATION", "TOPIC_AUTHORIZATION_FAILED"):
             raise kafka.KafkaException(error)
