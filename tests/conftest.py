@@ -18,6 +18,7 @@ import typer.testing
 from hypothesis import settings
 
 from magnetar.authentication import VARIABLES
+from server.garbage_collection import THRESHOLDS
 
 pytest_plugins = ["tests.programs", "tests.s3_server"]
 
@@ -84,7 +85,7 @@ def counted_ledger_ids(monkeypatch) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Keep the garbage collector from scanning the collected tests and modules again and again."""
+    """Tune the garbage collector as a server does. It would take a tenth of the tests' time."""
     gc.disable()
     try:
         return (yield)
@@ -92,3 +93,4 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
         gc.collect()
         gc.freeze()
+        gc.set_threshold(*THRESHOLDS)

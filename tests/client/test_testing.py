@@ -80,6 +80,7 @@ def test_a_server_that_cannot_start_says_why():
         pass
 
 
+@pytest.mark.extended
 def test_the_server_ends_when_the_tests_are_killed(tmp_path):
     program = """
 import os, magnetar.testing

@@ -64,6 +64,7 @@ async def test_a_consumer_that_was_away_while_its_topic_grew_gets_everything(cli
     assert await consumed(client, GROWN, "away", 30, **AWAY) == [*range(0, 60, 2)]
 
 
+@pytest.mark.extended
 async def test_old_subscriptions_cover_partitions_that_are_added_now(client: Client):
     await client.admin.topics.grow(PARTS, 6)
     await send_numbers(client, PARTS, range(30, 60))

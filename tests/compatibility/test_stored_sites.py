@@ -65,6 +65,7 @@ async def fail_over(client: Client, to: str) -> None:
     await eventually(is_done)
 
 
+@pytest.mark.extended
 async def test_the_backlog_crosses_once_and_the_sites_fail_over_and_back(start):
     async with start("east") as east, start("west") as west:
         await fail_over(east, "west")
@@ -85,6 +86,7 @@ async def test_the_backlog_crosses_once_and_the_sites_fail_over_and_back(start):
             assert await stored(client, ROOM) == [*range(20)]
 
 
+@pytest.mark.extended
 async def test_the_standby_goes_on_alone_and_gets_the_rest_when_the_other_returns(start):
     async with start("west") as west:
         await west.admin.clusters.failover(SHOP, "west", force=True)

@@ -52,6 +52,7 @@ def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state(
     assert paths("classic") == ["classic/a", "read/error", "read/b"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("subject", "actions"),
     [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS), (MOSQUITTO, mosquitto.ACTIONS)],

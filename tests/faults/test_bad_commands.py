@@ -103,6 +103,7 @@ def test_a_data_folder_of_another_is_refused_and_left_alone(
     assert cookie.read_text() == "rubbish"
 
 
+@pytest.mark.extended
 def test_a_broker_whose_port_is_taken_says_so_and_ends(tmp_path: Path, taken_port: int) -> None:
     command = [
         sys.executable,

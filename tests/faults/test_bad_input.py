@@ -376,6 +376,7 @@ def mutations(valid: bytes) -> st.SearchStrategy[bytes]:
 HELLO = bytes(ClientHandshake(b"k" * 32, BOOKIE, b"n" * NONCE_BYTES).hello())
 
 
+@pytest.mark.extended
 @settings(max_examples=5)
 @given(
     frames=st.lists(mutations(HELLO), min_size=10, max_size=10),

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
 
 BACKLOG, PAYLOAD_BYTES, MORE = 300_000, 100, 100
 
 
+@pytest.mark.extended
 async def test_a_backlog_is_kept_exactly_and_drained_in_order(
     cluster: FeatureCluster, topic: str
 ) -> None:

@@ -62,6 +62,7 @@ async def test_the_schedule_outlives_its_owner(cluster: FeatureCluster, topic: s
     assert not early
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("restarted", [True, False], ids=["all restarted", "owner dead"])
 async def test_it_fires_though_no_client_uses_its_topic(
     cluster: FeatureCluster, topic: str, restarted: bool

@@ -17,6 +17,7 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", list(ConsumerType))
 async def test_every_type_of_subscription_gets_them_when_due(
     cluster: FeatureCluster, topic: str, kind: ConsumerType

@@ -251,6 +251,7 @@ async def retention(site):
     await site.publish()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("seed", "first_line", "fixed_by_command"), FAULTS)
 async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_command):
     url = site.cluster.service_url

@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import pytest
+
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.runtime.clock import SystemClock
 from tests.client.waiting import receive_until
@@ -40,6 +42,7 @@ async def _fail_some(
     return tries
 
 
+@pytest.mark.extended
 async def test_refunds_succeed_in_the_end(cluster: FeatureCluster, topic: str) -> None:
     backoff_s = [one / (SHRUNK if cluster.in_process else 1) for one in BACKOFF_S]
     done: Counter[int] = Counter()

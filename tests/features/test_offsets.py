@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
 MESSAGES = 300
 
 
+@pytest.mark.extended
 async def test_ids_grow_across_owners_and_a_subscription_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:

@@ -30,6 +30,7 @@ async def test_a_second_exclusive_consumer_is_refused(cluster: FeatureCluster, t
             await client.subscribe(topic, "s")
 
 
+@pytest.mark.extended
 async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:

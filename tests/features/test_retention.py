@@ -110,6 +110,7 @@ async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
         assert min(live_bytes(cluster).values()) >= kept_bytes - 2 * LEDGER_BYTES
 
 
+@pytest.mark.extended
 async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> None:
     options = replace(SMALL, policies=SMALL.policies.overlay({"retention_minutes": 10}))
     async with EmbeddedCluster(tmp_path, options) as cluster, Client(cluster.service_url) as client:
@@ -130,6 +131,7 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
         await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
 
 
+@pytest.mark.extended
 async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: Path) -> None:
     """Files in which a kept topic lies among a consumed one are compacted."""
     async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:

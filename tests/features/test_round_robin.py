@@ -12,6 +12,7 @@ from tests.features.cluster import FeatureCluster, client_of
 PARTITIONS, MESSAGES, TOLERANCE = 8, 80_000, 0.05
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("call", ["send", "send_many"])
 async def test_eighty_thousand_messages_are_ten_thousand_a_partition(
     cluster: FeatureCluster, topic: str, call: str

@@ -42,6 +42,7 @@ async def _consumed(
         return Received(found, received_bytes(ports) - before_bytes)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("compression", list(CompressionType))
 @pytest.mark.parametrize(("tags", "condition"), [("A", ""), ("*", "kind = 'A'")])
 async def test_unwanted_bytes_do_not_cross_the_wire(

@@ -45,6 +45,7 @@ async def test_messages_on_their_way_are_stored_once_and_in_the_order_of_their_k
     assert len({(one.partition_key, one.message_id.partition) for one in found}) == 10
 
 
+@pytest.mark.extended
 async def test_an_exclusive_producer_keeps_every_partition(server: Server, client: Client):
     leader = await client.create_producer(TOPIC, access_mode=ProducerAccessMode.Exclusive)
     epoch = leader.topic_epoch

@@ -87,6 +87,7 @@ async def test_a_plain_topic_is_not_taken_for_the_partitioned_one_before_it(
     assert (await plain.get(NAME))[0] == FORMER
 
 
+@pytest.mark.extended
 async def test_the_end_of_other_topics_fails_nobodys_write(open_session: OpenSession) -> None:
     topics = TopicRepository(await open_session())
     await topics.create(FORMER)
@@ -103,6 +104,7 @@ async def test_the_end_of_other_topics_fails_nobodys_write(open_session: OpenSes
     assert await topics.list("public", "default") == []
 
 
+@pytest.mark.extended
 async def test_a_change_and_the_end_of_another_topic_at_once_is_a_change(
     open_session: OpenSession,
 ) -> None:

@@ -105,6 +105,7 @@ def test_an_endpoint_from_the_environment_also_needs_keys(monkeypatch):
         ObjectStores.of({"object_store": "s3://bucket"})
 
 
+@pytest.mark.extended
 async def test_the_variables_of_aws_are_used_unless_an_option_is_given(s3, tmp_path, monkeypatch):
     options = bucket_options(s3, tmp_path) | {"object_store_region": "eu-west-1"}
     variables = {"ACCESS_KEY_ID": "ENV", "SECRET_ACCESS_KEY": "s", "SESSION_TOKEN": "token"}

@@ -48,6 +48,7 @@ def test_every_acknowledged_line_once_and_in_order_through_kills(standalone: Sta
     assert standalone.kill(signal.SIGTERM) == 0
 
 
+@pytest.mark.extended
 def test_what_was_acknowledged_stays_so_after_a_kill(standalone: Standalone) -> None:
     standalone.start()
     subprocess.run(
@@ -102,6 +103,7 @@ def test_access_keys_need_no_option_and_survive_a_restart(standalone: Standalone
     assert (standalone.data / "secrets.key").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.extended
 def test_other_users_cannot_read_a_new_data_folder(standalone: Standalone) -> None:
     standalone.start()
 

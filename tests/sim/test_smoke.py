@@ -70,7 +70,7 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repea
     ("seed", "workload"),
     [
         (20, "transactions"),
-        (16, "mqtt"),
+        pytest.param(16, "mqtt", marks=pytest.mark.extended),
         pytest.param(46, "mqtt_transactions", marks=pytest.mark.extended),
         pytest.param(76, "mqtt_exchange", marks=pytest.mark.extended),
     ],

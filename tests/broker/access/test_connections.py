@@ -205,6 +205,7 @@ async def listed(admin, **filters):
     return found.connections
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "protocol, published, client_name, reason",
     [
@@ -266,6 +267,7 @@ async def test_a_relayed_stream_is_listed_once_and_closed_at_its_relay(it):
         assert "an administrator has closed" in await connected.ending()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("protocol", CLIENTS)
 async def test_deleting_a_user_ends_its_idle_connection_at_another_broker(it, protocol):
     async with CLIENTS[protocol](it.far) as connected:

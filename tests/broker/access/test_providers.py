@@ -248,6 +248,7 @@ def users(file: Path, *arguments: str, given: str = "") -> str:
     )
 
 
+@pytest.mark.extended
 async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypatch) -> None:
     users(file := tmp_path / "users", "set", "ann", given="first\n")
     provider, hashed, matches = (

@@ -189,6 +189,7 @@ async def test_an_imported_user_pays_for_scram_hashes_only_on_failure(node, user
     assert not await role_of(node, "shop/device", "wrong") and len(hashed) == 2
 
 
+@pytest.mark.extended
 async def test_a_tenant_cannot_take_the_name_of_another_user(made, tmp_path) -> None:
     (file := tmp_path / "users").write_text(f"filed:{hash_of('theirs')}\n")
     async with (
@@ -336,6 +337,7 @@ async def test_rest_works_and_nothing_shows_a_secret(node, users, caplog) -> Non
     assert not [x for x in ("hidden", RABBITMQ) if x in caplog.text + "".join(texts)]
 
 
+@pytest.mark.extended
 async def test_the_command_line_imports_and_manages_users(node, users, tmp_path) -> None:
     async def run(*words: str, input: str = ""):
         env = {"MAGNETAR_TOKEN": KEY.sign({"sub": "boss"})}

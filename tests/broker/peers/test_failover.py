@@ -78,6 +78,7 @@ async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
         assert await stored(east.client, "t") == await stored(west.client, "t") == sent
 
 
+@pytest.mark.extended
 async def test_in_a_ring_the_target_waits_for_what_is_two_sites_away():
     async with sites("east", "north", "west") as (east, _, west):
         await east.admin.topics.create("t", partitions=2)

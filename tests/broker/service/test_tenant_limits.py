@@ -69,6 +69,7 @@ async def test_limits_are_set_read_and_removed(two):
         await tenants.usage("bank")
 
 
+@pytest.mark.extended
 async def test_limits_over_rest_and_on_the_command_line(two):
     async def magnetar(*words: str) -> str:
         process = await asyncio.create_subprocess_exec(

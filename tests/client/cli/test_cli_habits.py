@@ -67,6 +67,7 @@ def test_a_line_that_is_too_long_is_named_by_number(url: str, tmp_path: Path) ->
     assert b"2 messages are durable" in done.stderr
 
 
+@pytest.mark.extended
 def test_what_is_typed_in_another_encoding_goes_as_it_is(url: str) -> None:
     done = shell(url, "magnetar produce t -m $'gr\\xfcn' && magnetar read t")
 
@@ -98,6 +99,7 @@ def test_a_message_of_many_lines_that_is_read_in_part_is_not_acknowledged(url: s
         assert client.admin.subscriptions.stats("t", "s").backlog_messages == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("command", ["consume t -s s", "read t --follow"])
 def test_a_command_ends_with_its_reader_though_nothing_comes(url: str, command: str) -> None:
     publish(url, "t", 3)

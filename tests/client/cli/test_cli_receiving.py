@@ -309,6 +309,7 @@ def test_messages_in_yaml_are_one_document_each(shell: Shell) -> None:
     assert documents == shell.json("read", "t")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("command", [["consume", "-s", "s"], ["pull", "-s", "s"], ["read"]])
 def test_raw_output_is_exactly_the_payloads(shell: Shell, url: str, command: list[str]):
     topic = f"raw-{command[0]}"

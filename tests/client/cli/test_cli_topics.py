@@ -49,6 +49,7 @@ async def ran(here: Place, *arguments: str, given: str = "") -> tuple[int | None
     return process.returncode, out.decode(), errors.decode()
 
 
+@pytest.mark.extended
 async def test_lines_go_through_a_partitioned_topic_and_a_named_run_is_stored_once(
     here: Place,
 ) -> None:
@@ -133,6 +134,7 @@ async def test_several_topics_and_patterns_are_consumed(here: Place) -> None:
     assert sorted(listed) == ["of orders-eu", "of zebras"]
 
 
+@pytest.mark.extended
 async def test_a_pattern_that_cannot_be_used_is_one_clear_line(here: Place) -> None:
     for arguments in (("--pattern", "("), ("orders", "--pattern", "x"), ()):
         error = await refused(here, "consume", *arguments, "-s", "s")

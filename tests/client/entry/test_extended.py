@@ -150,6 +150,7 @@ def test_a_false_size_is_an_error_when_the_payload_is_read(compression):
         view.payload(0)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_damage_raises_only_invalid_frame(seed):
     random = Random(seed)

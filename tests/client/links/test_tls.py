@@ -124,6 +124,7 @@ async def test_the_store_of_the_system_is_trusted(
         await producer.send(b"x")
 
 
+@pytest.mark.extended
 async def test_the_command_line_names_an_authority(
     cluster: MemoryCluster, certificate: Path
 ) -> None:

@@ -365,6 +365,7 @@ async def test_a_handler_goes_on_when_one_of_its_topics_fails(here: Place) -> No
         assert await handled.get() == b"b"
 
 
+@pytest.mark.extended
 async def test_many_topics_wait_for_nothing_of_each_other(here: Place) -> None:
     names = [f"orders-{number}" for number in range(60)]
     for name in names:

@@ -184,6 +184,7 @@ async def test_a_late_acknowledgement_still_counts(client: Client, cluster: Memo
         await consumer.receive(20)
 
 
+@pytest.mark.extended
 async def test_many_reasons_all_arrive(client: Client, cluster: MemoryCluster) -> None:
     await publish(client, 2500)
     consumer = await client.subscribe("t", "s", initial_position=EARLIEST)

@@ -57,6 +57,7 @@ async def test_keys_that_are_published_and_received_over_http_stay_in_order(clus
         assert [n for n in received if n % 7 == key] == [*range(key, 120, 7)]
 
 
+@pytest.mark.extended
 async def test_the_doctor_says_what_a_subscription_and_a_removed_partition_wait_for(cluster):
     await cluster.create(3, "s")
     traffic = await cluster.traffic()

@@ -33,6 +33,7 @@ async def backlog_of_resizes(cluster, *sizes: int, subscriptions=("s",)):
     return traffic
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ORDERED)
 async def test_an_offline_subscription_gets_its_backlog_in_key_order(cluster, kind):
     traffic = await backlog_of_resizes(cluster, 2, 5, 1, 3)
@@ -85,6 +86,7 @@ async def test_a_subscription_of_one_partition_does_not_wait_for_the_others(clus
     assert numbers >= {*range(100, 200)}
 
 
+@pytest.mark.extended
 async def test_connected_consumers_and_readers_follow_resizes_under_load(cluster):
     await cluster.create(1)
     await cluster.client.admin.policies.set({"retention_minutes": -1}, topic=TOPIC)
@@ -120,6 +122,7 @@ async def test_connected_consumers_and_readers_follow_resizes_under_load(cluster
     assert traffic.producer.acknowledged_messages == len(traffic.tickets)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("by", ["consumer", "admin"])
 async def test_a_seek_back_replays_in_key_order(cluster, by):
     traffic = await backlog_of_resizes(cluster, 1, 6, 2)

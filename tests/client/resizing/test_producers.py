@@ -55,6 +55,7 @@ async def test_resent_batches_are_stored_once_when_owners_change_during_resizes(
     assert (await cluster.topics.stats(TOPIC)).messages <= len(traffic.tickets)
 
 
+@pytest.mark.extended
 async def test_send_many_with_a_small_queue_keeps_its_key_in_order(cluster):
     await cluster.create(2, "s")
     producer = await cluster.client.create_producer(TOPIC, max_pending_bytes=2_000)

@@ -83,6 +83,7 @@ async def test_a_site_that_was_cut_off_catches_up_in_key_order_and_keeps_partiti
         await until_drained([east, west])
 
 
+@pytest.mark.extended
 async def test_the_other_sites_producers_keep_their_order_too():
     async with replicated("east", "west", partitions=3) as (east, west):
         traffic = await west.resizable.traffic()

@@ -25,6 +25,7 @@ async def settled(*tickets):
         await done.wait()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("interceptors", [[], [ProducerInterceptor()]], ids=["plain", "observed"])
 @pytest.mark.parametrize("partitions", [0, 2])
 @pytest.mark.parametrize("call", ["flush", "close", "client"])

@@ -132,6 +132,7 @@ async def by_sequence_id(producer, lines):
 REPEATABLE = {"initial_sequence_id": -1}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("send", "options"),
     [

@@ -49,6 +49,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("rest", "says"),
     [("", []), (DAEMONS, []), (CLOSED_LAST, ["closed"]), (INTERRUPTED, ["closed"])],

@@ -154,6 +154,7 @@ def test_a_child_publishes_whose_parent_has_closed_its_clients(url: str) -> None
     }
 
 
+@pytest.mark.extended
 def test_children_publish_while_their_parent_does(url: str) -> None:
     run(FORK + WHILE_OPEN, url)
 

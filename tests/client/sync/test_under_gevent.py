@@ -52,5 +52,6 @@ def test_greenlets_send_and_receive_beside_each_other(url: str, how: str) -> Non
     assert run(PATCHED.format(how=how) + GREENLETS, url) == ["x 20"]
 
 
+@pytest.mark.extended
 def test_what_is_missing_is_said_at_once(url: str) -> None:
     assert run(PATCHED.format(how="") + WITHOUT_UVLOOP, url) == ["True"]

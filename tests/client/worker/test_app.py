@@ -41,6 +41,7 @@ def send(client, topic, count, **options):
             producer.send_async(Job(number), **options)
 
 
+@pytest.mark.extended
 def test_an_app_runs_again_in_another_loop_and_begins_with_stored_messages(url, client, topic):
     app, events = App(), []
 

@@ -173,6 +173,7 @@ def hang(job: str):
     assert "a handler is still running" in folder.log
 
 
+@pytest.mark.extended
 def test_a_second_interrupt_kills_all_processes(tmp_path, url, client, topic):
     program = f"""{JOBS}
 @app.on_stop

@@ -92,6 +92,7 @@ async def until(condition):
     await eventually(holds)
 
 
+@pytest.mark.extended
 def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monkeypatch):
     monkeypatch.setattr("magnetar.worker.exactly_once.MAX_INPUTS", 50)
     app, sizes, attempt = App(), [], Publisher.attempt
@@ -119,6 +120,7 @@ def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monk
     assert app._listeners[0][1].handled == 400
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 @pytest.mark.parametrize("how", ["aborted", "unknown"])
 def test_a_failed_commit_repeats_no_result(url, client, topic, monkeypatch, kind, how):
@@ -199,6 +201,7 @@ def test_inputs_do_not_fail_while_results_are_refused(url, client, topic, caplog
     assert by_key(client, out) == expected(40)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("result", "reason"),
     [

@@ -33,6 +33,7 @@ def results(client, topic: str, count: int) -> list[Message]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("exactly_once", [False, True])
 @pytest.mark.parametrize("function", [of_text, of_job, of_message])
 def test_binary_keys_and_tombstones_are_passed_on(url, client, topic, function, exactly_once):

@@ -87,6 +87,7 @@ async def test_a_chroot_is_made_and_keeps_clusters_apart(zookeeper: ZooKeeperSer
     await two.close()
 
 
+@pytest.mark.extended
 async def test_a_silent_server_suspends_and_the_session_goes_on(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:
@@ -111,6 +112,7 @@ async def test_a_silent_server_suspends_and_the_session_goes_on(
     await watcher.fired()
 
 
+@pytest.mark.extended
 async def test_a_write_into_a_silent_server_is_settled_when_it_is_back(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:
@@ -125,6 +127,7 @@ async def test_a_write_into_a_silent_server_is_settled_when_it_is_back(
     assert (await store.get("/a")).value == b"ours"
 
 
+@pytest.mark.extended
 async def test_the_loop_runs_on_while_the_server_is_silent(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:

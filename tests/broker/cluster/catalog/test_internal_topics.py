@@ -198,6 +198,7 @@ async def test_coordinators_do_not_count_towards_the_limit_of_topics(node):
             (await client.create_producer("q")).send(b"one", transaction=transaction)
 
 
+@pytest.mark.extended
 async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     admin = sdk.admin
     await admin.namespaces.create("public/other")

@@ -376,6 +376,7 @@ async def test_a_subscription_that_one_partition_refuses_is_created_in_none():
 # --- failures half way
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("call", ["clear_backlog", "skip", "expire", "seek", "truncate"])
 async def test_an_interrupted_call_is_finished_and_spares_later_messages(call, failing):
     async with site(2) as here:
@@ -471,6 +472,7 @@ async def _consumers(here):
     return sum(len(one.subscriptions[0].consumers) for one in stats.partitions or [stats])
 
 
+@pytest.mark.extended
 @both_kinds
 @pytest.mark.parametrize("other", [{"tags": "refund", **SHARED}, {"tags": "order"}])
 async def test_a_consumer_that_is_expected_back_keeps_its_subscription(

@@ -26,6 +26,7 @@ from tests.features.embedded_cluster import EmbeddedCluster, Options
 TOPICS = 60
 
 
+@pytest.mark.extended
 async def test_connections_and_concurrent_loads_do_not_grow_with_the_topics(tmp_path, monkeypatch):
     monkeypatch.setattr("broker.cluster.ownership.topic_registry.CONCURRENT_LOADS", 8)
     monkeypatch.setattr("broker.cluster.ownership.topic_registry.SLOW_LOAD_S", 3_600)
@@ -115,6 +116,7 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
                 assert not await reader.has_message_available()
 
 
+@pytest.mark.extended
 async def test_the_lookup_of_a_mere_producer_spreads_topics_under_access_control(
     tmp_path, monkeypatch
 ):

@@ -241,6 +241,7 @@ async def test_a_group_rolls_to_the_new_protocol_and_back(harness, is_cooperativ
             assert not any(one.losses for one in members)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(60))
 async def test_no_partition_has_two_owners_while_members_of_both_kinds_come_and_go(harness, seed):
     random, members = Random(seed), []

@@ -89,6 +89,7 @@ async def raw(cluster):
     return client
 
 
+@pytest.mark.extended
 async def test_a_connection_survives_the_death_of_the_owner_and_the_coordinator(cluster, raw):
     await raw.exchange("x")
     await raw.bind("q", "x")

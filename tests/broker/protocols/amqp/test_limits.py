@@ -25,6 +25,7 @@ async def set_policies(cluster, queue: str = "q", **policies) -> None:
     await eventually(lambda: cluster.loaded(queue)[1].policies.set_for_topic, {*policies})
 
 
+@pytest.mark.extended
 async def test_16_mib_pass_links_and_reach_the_sdk_as_a_dead_letter(cluster, raw):
     body, far = Random(1).randbytes(MIB) * 16, await cluster.client(await cluster.add())
     dead_letters = {"dead_letter_exchange": "", "dead_letter_routing_key": "q"}

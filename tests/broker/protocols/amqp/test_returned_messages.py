@@ -57,6 +57,7 @@ async def consumed(node, name: str, sink: Sink, *, is_batch: bool) -> list[bytes
     return sink.bodies
 
 
+@pytest.mark.extended
 @ours
 @pytest.mark.parametrize("arguments", [{}, {"max_priority": 3}], ids=["plain", "priorities"])
 @pytest.mark.parametrize("is_batch", [False, True])

@@ -64,6 +64,7 @@ def test_kio_reads_and_rebuilds_each_version_of_each_message(api):
             assert decode(kind, version, flexible, Reader(ours)) == message
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(5))
 def test_damaged_requests_and_batches_are_refused_or_readable(seed):
     assert min(fuzz.run(seed)[outcome] for outcome in ("accepted", "refused")) > 20

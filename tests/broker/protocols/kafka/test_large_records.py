@@ -24,6 +24,7 @@ async def reported_limit(raw) -> int:
     return int((await raw.call(request)).resources[0].configs[0].value)
 
 
+@pytest.mark.extended
 async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
     limits, value = BrokerLimits(maintenance_interval_s=0.1), bytes(20 * MIB)
     async with (

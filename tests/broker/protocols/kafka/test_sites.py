@@ -254,6 +254,7 @@ async def _maintained_offset(site: Site) -> int:
     return await site.offset()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("resetter", [0, 1])
 async def test_a_reset_at_either_site_applies_at_both_and_survives_restarts(sites, resetter):
     east, west = sites

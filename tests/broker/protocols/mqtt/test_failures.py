@@ -93,6 +93,7 @@ async def test_a_new_connection_waits_for_the_messages_of_the_old_one(cluster):
     assert await watcher.payloads(2) == [b"1", b"2"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("topic_filter", ["a", "$share/g/a"])
 @HOW
 async def test_a_backlog_above_the_queue_limit_is_read_from_the_log(
@@ -328,5 +329,6 @@ async def test_sessions_wait_until_every_broker_can_read_them(cluster, monkeypat
         await cluster.client()
 
 
+@pytest.mark.extended
 async def test_damaged_packets_harm_no_other_client():
     await fuzz(range(60))

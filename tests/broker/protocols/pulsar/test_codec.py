@@ -22,6 +22,7 @@ from tests.client.entry.pulsar_batches import batch, foreign
 SEEDS = range(20)
 
 
+@pytest.mark.extended
 def test_damaged_conversations_raise_only_expected_errors():
     outcomes = sum(map(run_seed, range(300)), Counter())
 

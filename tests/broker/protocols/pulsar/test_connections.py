@@ -277,6 +277,7 @@ async def test_a_message_above_the_announced_size_comes_in_chunks_of_which_the_l
             assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages == backlog
 
 
+@pytest.mark.extended
 async def test_without_its_port_the_handler_is_not_imported():
     program = "import sys, server.parts; print([one for one in sys.modules if 'protocols.' in one])"
     done = await asyncio.to_thread(

@@ -73,5 +73,6 @@ def test_a_handle_is_valid_only_unchanged_and_for_its_topic_and_cluster():
                 codec.decode(text)
 
 
+@pytest.mark.extended
 async def test_random_requests_fail_only_as_expected():
     await fuzz(range(15))

@@ -76,6 +76,7 @@ async def test_failover_hands_over_when_the_active_one_closes() -> None:
         assert told == [("1", True), ("1", False), ("2", True)]
 
 
+@pytest.mark.extended
 async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         seen: list[str] = []
@@ -94,6 +95,7 @@ async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
             assert [name for name in seen if name[0] == key] == names(key, 100)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("batching", [True, False])
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 async def test_a_failed_message_holds_its_key_and_no_other(

@@ -107,6 +107,7 @@ async def test_confluent_kafka_round_trips_avro_through_the_registry(node, sdk):
     assert len(await sdk.admin.schemas.list("t")) == 2
 
 
+@pytest.mark.extended
 async def test_confluent_kafka_round_trips_avro_with_access_control(made, tmp_path):
     users(tmp_path / "users", "set", "app", given="sesame\n")
     async with made.broker(

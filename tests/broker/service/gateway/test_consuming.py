@@ -71,6 +71,7 @@ async def test_requests_share_one_call_unless_the_owner_is_older(multiplexed, mo
         assert (len(calls), settles) == ((1, 0) if multiplexed else (0, 20))
 
 
+@pytest.mark.extended
 @PARTITIONS
 async def test_concurrent_long_polls_each_get_a_message(partitions):
     async with pair() as two:

@@ -81,6 +81,7 @@ async def test_a_raw_body_is_the_payload_and_its_text_stays_out_of_the_headers(t
     assert (await rest("POST", f"{S}/receiveRaw"))[0] == 204
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("at_once", [True, False])
 async def test_a_client_that_has_left_takes_no_message(two, rest, at_once, monkeypatch):
     monkeypatch.setattr(

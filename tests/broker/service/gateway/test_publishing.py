@@ -238,6 +238,7 @@ async def test_producers_are_bounded_and_an_idle_one_leaves_its_topic():
         await two.admin.topics.delete(TOPIC)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("before, after", [(0, 0), (0, 2), (3, 0), (3, 2)])
 async def test_a_topic_can_be_deleted_and_created_in_another_form(before, after):
     async with pair(gateway=GatewayLimits(producer_idle_s=600)) as two:

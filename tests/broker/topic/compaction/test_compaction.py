@@ -346,6 +346,7 @@ async def test_truncating_and_deleting_remove_the_compacted_messages(cluster):
     assert not await stray_ledgers(cluster)
 
 
+@pytest.mark.extended
 async def test_a_resized_topic_keeps_the_order_and_the_tombstones_of_moved_keys(cluster):
     await cluster.create(1)
     await set_policies(cluster, tombstone_retention_ms=0, compaction_threshold_bytes=1 << 40)

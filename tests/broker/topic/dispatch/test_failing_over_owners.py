@@ -205,6 +205,7 @@ class Scene:
         assert self.model.left == set()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", KINDS)
 async def test_nothing_is_lost_early_overtaken_or_doubled(

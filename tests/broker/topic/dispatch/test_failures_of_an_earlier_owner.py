@@ -202,6 +202,7 @@ async def test_what_failed_just_before_a_topic_moves_is_known_to_the_next_owner(
         assert again.payloads == [b"2"]
 
 
+@pytest.mark.extended
 async def test_what_fails_while_something_is_written_is_written_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

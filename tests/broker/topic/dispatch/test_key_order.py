@@ -260,7 +260,7 @@ class KeyOrderMachine(RuleBasedStateMachine):
         self.give(self.messages[ordinal], consumer)
 
 
-TestKeyOrder = KeyOrderMachine.TestCase
+TestKeyOrder = pytest.mark.extended(KeyOrderMachine.TestCase)
 TestKeyOrder.settings = settings(
     max_examples=200,
     stateful_step_count=50,

@@ -133,6 +133,7 @@ async def publish(broker: Served, topic: str = "orders", *, batching: bool = Fal
         await producer.flush()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("work", WORK, ids=lambda work: work.__name__)
 async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(work: Work) -> None:
     async with world() as made, served(made, policies=SOON) as broker:

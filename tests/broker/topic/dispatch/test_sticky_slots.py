@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ def owners(slots: StickySlots[str]) -> list[str | None]:
     return [slots.owner(slot) for slot in range(SLOTS)]
 
 
+@pytest.mark.extended
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 30)), min_size=1, max_size=25))
 def test_shares_are_even_and_only_what_must_move_moves(changes: list[tuple[bool, int]]) -> None:

@@ -84,6 +84,7 @@ async def give_all_up(node: Node) -> DeadLetterSource:
     return source
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(8))
 async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
     chance = random.Random(f"dead {seed}")

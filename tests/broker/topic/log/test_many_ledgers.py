@@ -58,6 +58,7 @@ async def pages(made: World) -> int:
     return len(await child_names(made.ground.session, paths.ledger_pages_of(TOPIC)))
 
 
+@pytest.mark.extended
 async def test_a_topic_with_20000_ledgers_is_opened_appended_to_trimmed_and_deleted() -> None:
     record = lived_long(20_000)
     assert len(encode_topic(record)) > MAX_VALUE_BYTES

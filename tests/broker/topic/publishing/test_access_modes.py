@@ -184,6 +184,7 @@ async def test_programs_without_a_loop_have_them_too() -> None:
     assert epoch > 0 and "exclusive producer" in said
 
 
+@pytest.mark.extended
 async def test_the_command_line_names_the_modes() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
 

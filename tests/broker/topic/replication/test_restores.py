@@ -43,6 +43,7 @@ async def test_a_backlog_on_both_sides_of_a_gap_reaches_the_peer(tmp_path):
         assert await west.texts() == await west.backlog() == ["a", "b"]
 
 
+@pytest.mark.extended
 async def test_a_failover_finds_nothing_missing_when_the_log_ends_with_a_gap(tmp_path):
     async with two_sites(tmp_path, active_cluster="east") as (east, west):
         await east.publish("a", "b")
@@ -106,6 +107,7 @@ async def test_a_restored_standby_is_refilled(tmp_path, metadata_only):
         assert not (await west.fail_over()).gaps
 
 
+@pytest.mark.extended
 async def test_what_cannot_be_refilled_is_counted_once(tmp_path):
     async with two_sites(tmp_path, max_ledger_entries=1, retention_minutes=0) as (east, west):
         backup = await west.back_up()
@@ -125,6 +127,7 @@ async def test_what_cannot_be_refilled_is_counted_once(tmp_path):
         assert await west.backlog() == ["c"]
 
 
+@pytest.mark.extended
 async def test_messages_that_were_not_meant_for_the_peer_are_not_refilled(tmp_path):
     async with two_sites(tmp_path, replication_start="latest") as (east, west):
         await east.set(replication_clusters="east")
@@ -189,6 +192,7 @@ async def test_delayed_messages_survive_the_restore_of_their_origin(tmp_path):
             assert sorted(await site.texts()) == ["early", "lost", "new"]
 
 
+@pytest.mark.extended
 async def test_the_survivor_passes_a_lost_sites_messages_to_its_replacement(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await east.publish("consumed", "waits")
@@ -259,6 +263,7 @@ async def test_new_messages_cross_although_the_restore_set_the_clock_back(tmp_pa
         assert await west.texts() == ["lost", "new"]
 
 
+@pytest.mark.extended
 async def test_a_standby_restored_while_replication_was_off_gets_fired_messages(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         backup = await west.back_up()

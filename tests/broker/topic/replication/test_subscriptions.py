@@ -299,6 +299,7 @@ async def test_a_backlog_that_one_cluster_drops_stays_in_the_other(policies: Any
         assert await east.backlog() == ["one"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("grow_first", [True, False])
 @pytest.mark.parametrize("create_again", [False, True])
 async def test_a_deletion_covers_a_partition_that_is_added_before_the_peer_hears_of_it(

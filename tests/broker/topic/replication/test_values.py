@@ -195,6 +195,7 @@ async def test_a_rebuilt_site_gets_the_latest_values_of_both_sites(tmp_path, tog
         assert await backlog(west, "new") == 0
 
 
+@pytest.mark.extended
 async def test_a_subscription_that_has_not_read_the_values_gets_them_at_the_new_site(tmp_path):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await put(east, **TEN)

@@ -501,6 +501,7 @@ async def test_a_list_holds_one_block_at_a_time(monkeypatch: pytest.MonkeyPatch)
         assert len(alive) == 10 and max(alive) <= 1
 
 
+@pytest.mark.extended
 async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of() -> None:
     async with world() as made:
         node = await made.broker(limits=SMALL)

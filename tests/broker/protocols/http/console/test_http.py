@@ -66,6 +66,7 @@ async def every_page(visitor: Visitor, **query: str) -> dict[str, Shown]:
 # --- pages
 
 
+@pytest.mark.extended
 async def test_every_page_is_small_and_has_a_strict_policy(world: World, root: Visitor) -> None:
     topic = await world.topic(partitions=2)
     (message_id,) = await world.publish(topic, "now")

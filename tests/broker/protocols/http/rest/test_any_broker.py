@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import aiohttp
+import pytest
 
 from broker.protocols.http.rest.routes import ROUTES
 from magnetar import Client
@@ -35,6 +36,7 @@ def without_rates(value: Any) -> Any:
     return value
 
 
+@pytest.mark.extended
 async def test_two_brokers_give_the_same_responses() -> None:
     async with (
         machine() as made,

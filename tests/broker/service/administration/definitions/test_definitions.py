@@ -46,6 +46,7 @@ def hashed(password: str) -> str:
     return b64encode(b"salt" + sha256(b"salt" + password.encode()).digest()).decode()
 
 
+@pytest.mark.extended
 async def test_clients_behave_as_with_rabbitmq_and_a_second_site_gets_the_same(
     node, admin, export, caplog, monkeypatch
 ):
