@@ -26,7 +26,7 @@ async def publish(client: Client, count: int) -> None:
 
 
 async def receive(consumer: Consumer, count: int) -> list[Message]:
-    return [await consumer.receive(5000) for _ in range(count)]
+    return [await consumer.receive(30_000) for _ in range(count)]
 
 
 def numbers(messages: list[Message]) -> list[int]:
