@@ -163,6 +163,7 @@ class ProducerStream:
     def _close_if_done(self) -> None:
         session = self._session
         if session is not None and (not session.outstanding or session.closed or session.barred):
+            session.is_finished = not session.outstanding
             session.close(permanently=True)  # before the reply, so that a successor can open
             self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
 

@@ -92,6 +92,7 @@ class ProducerSession:
         "held",
         "host",
         "is_counted",
+        "is_finished",
         "is_strict",
         "keeps_partition",
         "last_sequence_id",
@@ -147,6 +148,8 @@ class ProducerSession:
         """Called once with each new reason why writes are blocked."""
         self.on_pace: Callable[[], None] = lambda: None
         """Called when the publish rate changes, or this producer's throttling starts or ends."""
+        self.is_finished = False
+        """Whether the client closed the producer with all its receipts, and resends nothing."""
         self.barred = False
         """Whether all further batches of this session are dropped.
 

@@ -475,8 +475,8 @@ class Publishing:
         if self.producers.get(session.producer_name) is session:
             del self.producers[session.producer_name]
             idle_since_ms = self._clock.wall_ms()
-            if permanently and _GENERATED_NAME.match(session.producer_name):
-                # Nothing is resent under this name. Short-lived producers would fill the table.
+            if session.is_finished and _GENERATED_NAME.match(session.producer_name):
+                # Short-lived producers would otherwise fill the table.
                 idle_since_ms -= self._limits.automatic_source_idle_ms - CLOSED_NAME_MS
             self._state.sources.closed(session.source, idle_since_ms)
 

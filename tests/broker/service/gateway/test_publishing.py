@@ -7,8 +7,10 @@ import asyncio
 import pytest
 
 from broker.settings import GatewayLimits
+from broker.topic.publishing.publishing import CLOSED_NAME_MS
 from magnetar import InitialPosition, ProducerAccessMode
 from magnetar.errors import TopicNotFound
+from magnetar.runtime.clock import SystemClock
 from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, until
 
 PARTITIONS = pytest.mark.parametrize("partitions", [0, 3])
@@ -234,7 +236,10 @@ async def test_producers_are_bounded_and_an_idle_one_leaves_its_topic():
             await two.far.publish(b"", topic=topic)
             assert len(two.far.node.gateway.producers._slots) <= 2
 
-        await until(lambda: not two.near.node.broker.registry.get(TOPIC).publishing.producers)
+        owned = two.near.node.broker.registry.get(TOPIC)
+        await until(lambda: not owned.publishing.producers)
+        owned.state.forget_sources(SystemClock().wall_ms() + 2 * CLOSED_NAME_MS)
+        assert owned.state.sources.names == []
         await two.admin.topics.delete(TOPIC)
 
 

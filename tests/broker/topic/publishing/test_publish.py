@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
+
 import pytest
 
 from broker.api.requests import SYSTEM, ChecksumMismatch
@@ -276,10 +279,11 @@ async def test_automatic_names_are_forgotten_when_idle() -> None:
 async def test_only_a_generated_name_that_its_client_closed_is_forgotten_after_a_minute() -> None:
     async with world() as made:
         node, names = await made.broker(), []
-        for name, epoch, permanently in (("", 0, True), ("", 0, False), ("~kafka-1", 1, True)):
+        for name, epoch, is_finished in (("", 0, True), ("", 0, False), ("~kafka-1", 1, True)):
             publisher = await Publisher.open(node, name, epoch)
             await publisher.publish(b"x")
-            publisher.session.close(permanently=permanently)
+            publisher.session.is_finished = is_finished
+            publisher.session.close(permanently=True)
             names.append(publisher.session.producer_name)
         topic = await node.topic()
         await topic.maintain()
@@ -289,6 +293,35 @@ async def test_only_a_generated_name_that_its_client_closed_is_forgotten_after_a
         await topic.maintain()
 
         assert topic.state.sources.names == names[1:]
+
+
+async def test_a_generated_name_outlives_a_reconnection_that_was_interrupted() -> None:
+    async with world() as made:
+        node = await made.broker()
+        first = await Publisher.open(node)
+        await first.publish(b"0")
+        name, epoch = first.session.producer_name, first.session.producer_epoch
+        for one in ("k1", "k2", "k3"):
+            made.ground.bookies[one].held = True
+        first.session.publish(batch := first.batch(b"1"))
+        first.session.close()
+        reconnecting = asyncio.create_task(Publisher.open(node, name, epoch))
+        await settle()
+        reconnecting.cancel()
+        with suppress(asyncio.CancelledError):
+            await reconnecting
+        for one in ("k1", "k2", "k3"):
+            made.ground.bookies[one].release()
+        topic = await node.topic()
+        await until(lambda: not topic.state.sources.get(name).in_flight)
+        node.clock.wall_offset_ms = 61_000
+        await topic.maintain()
+
+        again = await Publisher.open(node, name, epoch)
+        again.session.publish(batch)
+        await until(lambda: again.receipts)
+
+        assert [payloads for _, _, payloads in await stored(node)] == [[b"0"], [b"1"]]
 
 
 @pytest.mark.parametrize(
