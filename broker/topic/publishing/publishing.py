@@ -75,7 +75,7 @@ from tenants.policies import TopicPolicies
 
 _DEFAULT_MAX_BYTES = TopicPolicies().max_message_size_bytes
 _GENERATED_NAME = re.compile(r"~\d")
-"""Matches the names that a topic generates. Those of Kafka's or MQTT's producers are used again."""
+"""Matches the names that a topic generates. Those that protocol handlers choose are used again."""
 CLOSED_NAME_MS = 60_000
 """How long such a name is remembered after its client has closed the producer."""
 
