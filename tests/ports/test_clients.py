@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from broker.settings import AuthenticationLimits
+from broker.settings import AuthenticationLimits, GatewayLimits
 from magnetar import AuthenticationToken
 from magnetar.admin.access_values import AccessQuestion
 from magnetar.mqtt_filters import filter_grant_topic
@@ -32,7 +32,8 @@ def cluster(tmp_path_factory):
     settings = access(limits=AuthenticationLimits(timeout_s=60), secrets_key=str(secrets_key))
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CLUSTER_KEY", SECRET)
-        with running_cluster(access=settings, **ports) as made:
+        gateway = GatewayLimits(producer_idle_s=600)  # its producers stay in the statistics
+        with running_cluster(access=settings, gateway=gateway, **ports) as made:
             yield made
 
 
