@@ -37,7 +37,7 @@ from tests.chaos.protocol_clients import (
     RocketMq,
     Sdk,
 )
-from tests.server.commands import succeed
+from tests.server.commands import run, succeed
 from tests.server.standalone import ENVIRONMENT, standalone
 from tests.server.tools.test_restore_command import WAIT_S, until
 from tests.zookeeper_server import running_zookeeper
@@ -237,4 +237,7 @@ def test_consumers_of_every_protocol_continue_in_a_smaller_cluster(backup, tmp_p
             cluster.add_brokers(1)
             until(lambda: asyncio.run(has_delivered_delayed(url)))
             check(cluster, backup)
-            print(succeed("doctor", "--url", cluster.service_url))
+            doctor = ("doctor", "--url", cluster.service_url)
+            # The Kafka consumer has just committed, and a partition learns of that a second later.
+            until(lambda: "consumer group" not in run(*doctor)[1])
+            print(succeed(*doctor))
