@@ -60,8 +60,19 @@ class _Schemas:
         schema = TypeAdapter(kind).json_schema(
             ref_template="#/components/schemas/{model}", mode=mode
         )
-        self.models |= schema.pop("$defs", {})
+        models = schema.pop("$defs", {})
+        if mode == "serialization":
+            for one in (schema, *models.values()):
+                _make_nullable_optional(one)
+        self.models |= models
         return schema
+
+
+def _make_nullable_optional(schema: Json) -> None:
+    """Do not require the fields that can be null, because a response omits them then."""
+    if "required" in schema:
+        fields = schema["properties"]
+        schema["required"] = [one for one in schema["required"] if not _may_be_null(fields[one])]
 
 
 def _parameters(route: Route, schemas: _Schemas) -> list[Json]:

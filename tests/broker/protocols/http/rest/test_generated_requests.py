@@ -88,4 +88,4 @@ async def test_every_response_is_described(
         )
         told, _ = await run.communicate()
 
-    assert run.returncode == 0, told.decode()[-20_000:]
+    assert run.returncode == 0, told.decode().partition("= WARNINGS =")[0][-20_000:]

@@ -33,6 +33,17 @@ async def test_document_and_routes_are_the_same() -> None:
     assert len(names) == len({*names})
 
 
+async def test_a_field_that_responses_omit_when_it_is_null_is_not_required() -> None:
+    path = "/admin/v2/tenants/{tenant}/usage"
+    async with rest() as call:
+        _, document = await call("GET", "/openapi.json")
+        _, usage = await call("GET", path.format(tenant="public"))
+
+    [content] = document["paths"][path]["get"]["responses"]["200"]["content"].values()
+    assert {*content["schema"]["required"]} == {*usage} < {*content["schema"]["properties"]}
+    assert "subject" not in document["components"]["schemas"]["Finding"]["required"]
+
+
 def test_no_route_is_hidden_by_an_earlier_one() -> None:
     for route in ALL:
         assert route is next(
