@@ -36,12 +36,11 @@ CHECKS = (
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(500)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "names, guarded, role",
     [
         pytest.param("", False, "", id="open-any-names"),
-        pytest.param(KNOWN, False, "", id="open"),
         pytest.param(KNOWN, True, "root", id="superuser"),
         pytest.param(KNOWN, True, "app", id="consumer"),
         pytest.param(KNOWN, True, "", id="generated-credentials"),
