@@ -34,6 +34,8 @@ class Child:
     name: str
     process: subprocess.Popen[bytes]
     log: Path
+    log_start: int = 0
+    """The size of the log before this process started. An earlier one may have written to it."""
 
     @property
     def pid(self) -> int:
@@ -50,7 +52,7 @@ class Child:
     def wait_until_ready(self, mark: str, limit_s: float = READY_LIMIT_S) -> None:
         """Wait until `mark` appears in the output. Raises ProcessFailed."""
         deadline = time.monotonic() + limit_s
-        while mark not in self.log.read_text(errors="replace"):
+        while mark.encode() not in self.log.read_bytes()[self.log_start :]:
             if not self.alive:
                 raise ProcessFailed(
                     f"{self.name} exited with status {self.process.returncode}: {self.log_end()}"
@@ -78,12 +80,13 @@ def start(
     Call this from the main thread: on Linux, the child is killed when the calling thread ends.
     """
     with log.open("ab") as output:
+        log_start = output.tell()
         process = subprocess.Popen(
             [sys.executable, "-I", "-S", _DIE_WITH_PARENT, *command],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
             env={**os.environ, **(environment or {})},
         )  # fmt: skip
-    return Child(name, process, log)
+    return Child(name, process, log, log_start)
 
 
 def stop(children: Iterable[Child], limit_s: float = STOP_LIMIT_S) -> None:

@@ -180,7 +180,10 @@ async def test_a_copied_folder_finds_its_newer_objects_and_takes_them_over(tmp_p
             assert done.returncode == 0, done.stderr
             return done.stdout
 
-        assert "admin ledgers take-over" in run("doctor", f"--url={url}").stdout
+        async def has_listed_the_store():
+            return "admin ledgers take-over" in run("doctor", f"--url={url}").stdout
+
+        await eventually(has_listed_the_store)
         assert "persistent://public/default/t" in admin("unclaimed")
         *first, last = (str(one["ledger_id"]) for one in json.loads(admin("unclaimed", "--json")))
         assert admin("adopt", *first, "--topic=found") == "found has 4 messages\n"
