@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -16,7 +17,7 @@ from tests.chaos.faults.signals import killed
 from tests.chaos.site import Site
 from tests.chaos.waiting import LIMIT_S, require
 from tests.chaos.workload.history import Kind, payload_of
-from tests.chaos.workload.replication import is_replicated
+from tests.chaos.workload.replication import REPLICATED, is_replicated
 from tests.chaos.workload.roaming_group import RoamingGroup
 
 OUTAGE_S: Final = 30.0
@@ -52,6 +53,7 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
                     await peer.workload.progress()
                 await peer.observe("the lag shows the outage", partial(_lags, outage_s))
             await _flap(site, peer)
+            await _catch_up(peer)
             await group.until_all_received()
             require(group.repeats <= read - MESSAGES, f"{group.repeats} of {read} were repeated")
             await at_peer.aclose()
@@ -74,6 +76,19 @@ async def _flap(site: Site, peer: Site) -> None:
         async with _cut_inbound(*site.random.sample([site, peer], 2)):
             await asyncio.sleep(site.random.uniform(2, 6))
         await asyncio.sleep(site.random.uniform(0.5, 3))
+
+
+async def _catch_up(peer: Site) -> None:
+    """Wait as long as the peer's backlog shrinks, since new messages are stored behind it."""
+
+    async def below(before: float, admin: Admin) -> list[int]:
+        stats = [await admin.topics.stats(topic) for topic in REPLICATED]
+        left = sum(link.backlog_messages for one in stats for link in one.replication)
+        return [left] if left < before else []
+
+    left = math.inf
+    while left > MESSAGES:
+        [left] = await peer.observe("the replication backlog shrinks", partial(below, left))
 
 
 async def _subscribe(client: Client, topic: str) -> Consumer:
