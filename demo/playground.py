@@ -198,6 +198,7 @@ def main() -> None:
     argparse.ArgumentParser(
         "python -m demo.playground", description=__doc__.split("\n")[0]
     ).parse_args()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs start without it
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with (
         suppress(KeyboardInterrupt),
