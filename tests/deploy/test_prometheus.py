@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import aiohttp
+import confluent_kafka
 import pytest
 import yaml
 
@@ -19,7 +21,7 @@ from magnetar import Client, MessageId
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
 from tests.programs import needs
 
-pytestmark = [pytest.mark.slow, needs("prometheus")]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs("prometheus")]
 
 ROUNDS = 60
 PULSAR_QUERIES = (
@@ -57,12 +59,21 @@ async def has_data(http: aiohttp.ClientSession, query: str) -> bool:
     return any(one["value"][1] != "NaN" for one in found["result"])
 
 
-async def without_data(client: Client, http: aiohttp.ClientSession, wanted: list[str]) -> list[str]:
+def group_member(cluster: ProcessCluster) -> confluent_kafka.Consumer:
+    settings = {"bootstrap.servers": cluster.kafka_servers, "group.id": "g", "log_level": 0}
+    return confluent_kafka.Consumer(settings | {"auto.commit.interval.ms": 500})
+
+
+async def without_data(
+    client: Client, member: confluent_kafka.Consumer, http: aiohttp.ClientSession, wanted: list[str]
+) -> list[str]:
     """Keep the cluster busy until all queries have data; returns those that never do."""
     await client.admin.policies.set({"subscription_dispatch_rate_messages": 1}, topic="t")
     await client.subscribe("t", "s")
     producer = await client.create_producer("t")
+    member.subscribe(["t"])
     for _ in range(ROUNDS):
+        member.consume(100, 0)
         await (await producer.send_many([b"m"] * 10))
         await (await client.create_producer("cold")).send(b"m")
         await client.admin.topics.unload("cold")  # so that the bookies are read
@@ -79,7 +90,7 @@ async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> 
     address = f"{LOOPBACK}:{free_port()}"
     wanted = [*dashboard_queries(), *PULSAR_QUERIES, 'ALERTS{alertname="MagnetarRateLimitReached"}']
     with ProcessCluster(
-        tmp_path / "cluster", brokers=1, broker_options=["--set", "metrics.topics=10"]
+        tmp_path / "cluster", brokers=1, kafka=True, broker_options=["--set", "metrics.topics=10"]
     ) as cluster:
         (tmp_path / "prometheus.yml").write_text(configuration(cluster))
         prometheus = start(
@@ -99,7 +110,8 @@ async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> 
                 Client(cluster.service_url) as client,
                 aiohttp.ClientSession(f"http://{address}") as http,
             ):
-                assert await without_data(client, http, wanted) == []
+                with closing(group_member(cluster)) as member:
+                    assert await without_data(client, member, http, wanted) == []
                 [group] = (await ask(http, "rules"))["groups"]
         finally:
             stop([prometheus])
