@@ -13,6 +13,8 @@ from tests.programs import find, skip_for
 START_LIMIT_S = 60.0
 CONFIGURATION = """
 daemon off;
+# Otherwise root gives the folders to nobody, and a run in a user namespace cannot delete them.
+user root;
 worker_processes 1;
 pid {folder}/nginx.pid;
 error_log {folder}/error.log;
