@@ -85,6 +85,11 @@ async def test_every_response_is_described(
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
-        told, _ = await run.communicate()
+        try:
+            told, _ = await run.communicate()
+        finally:
+            if run.returncode is None:
+                run.kill()
+                await run.communicate()
 
     assert run.returncode == 0, told.decode().partition("= WARNINGS =")[0][-20_000:]
