@@ -91,6 +91,8 @@ class Leaders:
         registry, ownership = self._locator.registry, self._ownership
         if registry.get(name.full) is not None or registry.is_taking_over(name.full):
             return self._locator.membership.me()
+        if not name.persistent:  # it has no record
+            return await self._locator.memory_topics.owner(name) or self._locator.membership.me()
         owner = ownership.registration_of((await self._cached(name)).owner)
         leader = first = owner or await ownership.next_owner(name.full, KAFKA)
         dead: list[str] = []

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from magnetar import ConsumerType, DeadLetterPolicy
+from magnetar import Client, ConsumerType, DeadLetterPolicy
 from magnetar.errors import InvalidArgument, MessageNotFound
 from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC, clusters
@@ -80,6 +80,18 @@ async def test_a_delayed_message_is_followed_until_it_is_due_or_cancelled(cluste
         assert (await client.admin.messages.trace(topic, cancelled)).state == "cancelled"
         due = await client.admin.messages.trace(topic, moved)
         assert (due.message.message_id, due.subscriptions[0].state) == (received.message_id, "held")
+
+
+async def test_every_broker_traces_a_message_of_a_topic_in_memory(cluster):
+    topic = "non-persistent://public/default/traced"
+    async with client_of(cluster) as client, await client.create_producer(topic) as producer:
+        consumer = await client.subscribe(topic, "s", consumer_name="c")
+        sent = await producer.send(b"a")
+        await consumer.receive(30_000)
+
+        for broker in cluster.broker_names:
+            async with Client(f"magnetar://{cluster.address_of(broker)}") as other:
+                assert await states(other, topic, sent) == {"s": ("held", "c", 0, "")}
 
 
 async def test_an_id_that_is_not_of_this_topic_is_refused(cluster, topic):

@@ -90,9 +90,13 @@ class MemoryTopics:
         await self._obtain(name, create)
         return found_here(self._me().address, name.full, unreachable_address)
 
+    async def owner(self, name: TopicName) -> BrokerRegistration | None:
+        """Return the topic's owner, or None if this broker is the owner."""
+        return await self._ownership.for_opening(name.full)
+
     async def owner_address(self, name: TopicName) -> Address | None:
         """Return the address of the topic's owner, or None if this broker is the owner."""
-        target = await self._ownership.for_opening(name.full)
+        target = await self.owner(name)
         return None if target is None else target.address
 
     async def topic(self, name: TopicName, *, create: bool = True) -> Topic:
