@@ -66,9 +66,9 @@ test: $(installed) ## Run what every change must pass: style, types, architectur
 test-extended: bytecode zookeeper .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
-# By default, the files with the fewest tests start last, and one of those takes 40 minutes.
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
-	@$(python) -m pytest -n 2 --dist loadfile --no-loadscope-reorder
+	@$(python) -m pytest -n 2 --dist loadfile -m "not alone"
+	@$(python) -m pytest -m alone
 
 test-interop: bytecode ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
 	@$(python) -m tests.interop.pulsar_clients

@@ -56,6 +56,7 @@ def test_a_run_in_which_one_message_misses_the_other_site_fails(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 @pytest.mark.timeout(3_600)
 def test_all_scenarios_pass_as_processes(tmp_path):
     done = chaos(tmp_path, "--form=processes")
@@ -66,6 +67,7 @@ def test_all_scenarios_pass_as_processes(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.alone
 @pytest.mark.timeout(3_600)
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_the_scenarios_pass_in_containers(tmp_path):
