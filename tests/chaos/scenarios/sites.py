@@ -54,6 +54,7 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
                 await peer.observe("the lag shows the outage", partial(_lags, outage_s))
             await _flap(site, peer)
             await _catch_up(peer)
+            await group.until_read_all_of(site, peer)
             await group.until_all_received()
             require(group.repeats <= read - MESSAGES, f"{group.repeats} of {read} were repeated")
             await at_peer.aclose()

@@ -13,10 +13,12 @@ from typing import Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from magnetar.admin.admin import Admin
 from tests.chaos.site import Site
 from tests.chaos.waiting import LIMIT_S, Failure, until
 
 PARTITIONS: Final = 3
+INDEXES: Final = range(PARTITIONS)
 RECORDS_PER_S: Final = 30
 CLOSE_S: Final = 2.0
 
@@ -28,6 +30,8 @@ class RoamingGroup:
         self.name = name
         self.confirmed: set[bytes] = set()
         self.received: Counter[bytes] = Counter()
+        self._errors: Counter[str] = Counter()
+        self._positions = "no member has run"
 
     @property
     def repeats(self) -> int:
@@ -62,6 +66,26 @@ class RoamingGroup:
 
         await until(f"{site.cluster.name} has the group's offsets for {total} records", has_them)
 
+    async def until_read_all_of(self, site: Site, peer: Site) -> None:
+        """Wait until the member at `peer` has read all that `site` has stored.
+
+        That includes unconfirmed records. One that the member has not read holds back the group's
+        offset at `site`.
+        """
+
+        async def has_sent_all(admin: Admin) -> bool:
+            stats = [await admin.topics.stats(f"{self.name}-partition-{x}") for x in INDEXES]
+            return all(x.replication and not x.replication[0].backlog_messages for x in stats)
+
+        def total_end() -> int:
+            with closing(self._consumer(peer)) as consumer:
+                return sum(
+                    consumer.get_watermark_offsets(x, LIMIT_S)[1] for x in self._partitions()
+                )
+
+        await site.observe("the Kafka topic is replicated", has_sent_all)
+        await self.until_committed(peer, await asyncio.to_thread(total_end))
+
     async def until_all_received(self) -> None:
         """Wait for all records that are confirmed by now. Raises Failure if one was skipped."""
         owed = set(self.confirmed)
@@ -69,7 +93,10 @@ class RoamingGroup:
             await until("the Kafka group gets every record", lambda: owed <= {*self.received})
         except Failure:
             skipped = sorted(owed - {*self.received})
-            raise Failure(f"the Kafka group skipped {len(skipped)}: {skipped[:10]}") from None
+            raise Failure(
+                f"the Kafka group lacks {len(skipped)} records, {skipped[:5]} to {skipped[-1]};"
+                f" {self._positions}; errors: {self._errors.most_common(5)}"
+            ) from None
 
     def producing(self, site: Site):
         """Write to a site during the block. The site may die meanwhile."""
@@ -96,7 +123,10 @@ class RoamingGroup:
         consumer = self._consumer(site)
         consumer.subscribe([self.name])
         while not stopped.is_set():
-            self.received.update(x.value() for x in consumer.consume(100, 0.1) if not x.error())
+            records = consumer.consume(100, 0.1)
+            self.received.update(one.value() for one in records if not one.error())
+            self._errors.update(one.error().str() for one in records if one.error())
+            self._positions = f"the member at {site.cluster.name} has {_positions_of(consumer)}"
         leaving = Thread(target=consumer.close, daemon=True)  # it blocks while the site is dead
         leaving.start()
         leaving.join(CLOSE_S)
@@ -111,7 +141,15 @@ class RoamingGroup:
         return Consumer(_settings(site) | options)
 
     def _partitions(self, *offset: int) -> list[TopicPartition]:
-        return [TopicPartition(self.name, index, *offset) for index in range(PARTITIONS)]
+        return [TopicPartition(self.name, index, *offset) for index in INDEXES]
+
+
+def _positions_of(consumer: Consumer) -> dict[int, str]:
+    """Return the position and the last known end of each partition, without asking a broker."""
+    return {
+        one.partition: f"{one.offset} of {consumer.get_watermark_offsets(one, cached=True)[1]}"
+        for one in consumer.position(consumer.assignment())
+    }
 
 
 def _settings(site: Site) -> dict[str, object]:
