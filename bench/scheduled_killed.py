@@ -23,6 +23,7 @@ PER_S: Final = 5_000
 MIN_SPAN_MS: Final = 8_000
 FILL_PER_S: Final = 20_000
 """A low estimate of the scheduling rate, which sets how far ahead the first message is due."""
+MAX_ATTEMPTS: Final = 4
 LAST: Final = b"the last one, at once"
 MAX_SEEN: Final = 255
 
@@ -50,6 +51,9 @@ class _KillSchedule:
         """Run the kills and restarts that are due, and sample the brokers' memory."""
         while self._left and time.time_ns() // 1_000_000 >= self._left[0][0]:
             self._left.pop(0)[1]()
+        self.sample_memory()
+
+    def sample_memory(self) -> None:
         for name in self._cluster.broker_names:
             broker = self._cluster.children[name]
             if broker.alive:
@@ -79,18 +83,33 @@ def scheduled_killed(cluster: ProcessCluster, quick: bool) -> Figures:
 def killed_while_firing(cluster: ProcessCluster, count: int) -> Figures:
     """Run the benchmark with `count` messages, and check the log as the bookies store it.
 
-    Raises ValueError if a client fails, or if all messages are delivered before the kills.
+    A message that is sent after its due time cannot be in order, so a run in which sending took
+    too long is repeated with later due times. Raises ValueError if a client fails, or if all
+    messages are delivered before the kills.
     """
+    lead_ms = 3_000 + count * 1000 // FILL_PER_S
+    for _ in range(MAX_ATTEMPTS):
+        if (figures := _attempt(cluster, count, lead_ms)) is not None:
+            return figures
+        lead_ms *= 2
+    raise ValueError(f"sending {count:,} messages took more than {lead_ms // 2_000} s")
+
+
+def _attempt(cluster: ProcessCluster, count: int, lead_ms: int) -> Figures | None:
+    """Return the figures, or None if a message became due before all were scheduled."""
     topic = new_topic()
     span_ms = max(MIN_SPAN_MS, count * 1000 // PER_S)
     asyncio.run(_prepare(cluster.service_url, topic))
-    start_ms = time.time_ns() // 1_000_000 + 3_000 + count * 1000 // FILL_PER_S
-    kills = _KillSchedule(cluster, topic, start_ms, span_ms)
     taker = child(cluster, "take", topic, count=count)
     try:
         taker.wait_until_ready("ready")
+        start_ms = time.time_ns() // 1_000_000 + lead_ms
+        kills = _KillSchedule(cluster, topic, start_ms, span_ms)
         filler = child(cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=span_ms)
-        finished(filler, kills.poll)
+        if finished(filler, kills.sample_memory)["ended_ms"] >= start_ms:
+            taker.kill()
+            asyncio.run(_delete(cluster.service_url, topic))
+            return None
         taken = finished(taker, kills.poll)
     finally:
         taker.kill()
@@ -108,6 +127,11 @@ async def _prepare(url: str, topic: str) -> None:
         await client.admin.topics.create(topic)
         await client.admin.policies.set({"retention_minutes": -1}, topic=topic)
         await client.subscribe(topic, "bench", initial_position=InitialPosition.Earliest)
+
+
+async def _delete(url: str, topic: str) -> None:
+    async with Client(url) as client:
+        await client.admin.topics.delete(topic, force=True)
 
 
 async def _in_log(cluster: ProcessCluster, topic: str, count: int) -> Figures:
