@@ -175,8 +175,8 @@ class MemoryBroker:
         if credentials is None:
             port = self._server.add_insecure_port("127.0.0.1:0")
         else:
-            port = self._server.add_secure_port("localhost:0", credentials)
-        self.address = f"{'127.0.0.1' if credentials is None else 'localhost'}:{port}"
+            port = self._server.add_secure_port("127.0.0.1:0", credentials)
+        self.address = f"127.0.0.1:{port}"
         await self._server.start()
 
     async def kill(self) -> None:
