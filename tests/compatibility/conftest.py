@@ -20,10 +20,14 @@ SINCE_0_3 = pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
 @pytest.fixture(params=RELEASES)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """Unpack a release's `data`, `expected.json`, `offer.json`, `sites` and `protocols`."""
-    with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
+    return unpack(request.param, tmp_path)
+
+
+def unpack(name: str, folder: Path) -> Path:
+    with tarfile.open(HERE / f"{name}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
-        archive.extractall(tmp_path)
-    return tmp_path
+        archive.extractall(folder)
+    return folder
 
 
 @pytest.fixture(scope="session")

@@ -72,7 +72,9 @@ class Server(NamedTuple):
 
 
 @asynccontextmanager
-async def running(folder: Path, **settings: float) -> AsyncIterator[Server]:
+async def running(
+    folder: Path, stores: parts.ObjectStores | None = None, **settings: float
+) -> AsyncIterator[Server]:
     listen, *others = (Address(LOOPBACK, free_port()) for _ in range(5))
     options = parts.Standalone(
         folder,
@@ -82,6 +84,7 @@ async def running(folder: Path, **settings: float) -> AsyncIterator[Server]:
         kafka_port=others[1].port,
         amqp_port=others[2].port,
         mqtt_port=others[3].port,
+        stores=stores or parts.ObjectStores(),
     )
     async with parts.serve_standalone(options), Client(f"magnetar://{listen}") as client:
         yield Server(client, *others)
