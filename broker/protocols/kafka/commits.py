@@ -29,6 +29,9 @@ from tenants.acl_index import DELETE, DESCRIBE, READ
 CommitRequest = wire.OffsetCommitRequest | TxnOffsetCommitRequest
 _OF_PARTITION: Final = (Code.TOPIC_AUTHORIZATION_FAILED, Code.UNKNOWN_TOPIC_OR_PARTITION)
 """The errors that precede those of the group."""
+_OF_COORDINATOR: Final = (Code.NOT_COORDINATOR, Code.COORDINATOR_NOT_AVAILABLE)
+GROUP_ERROR_VERSION: Final = 2
+UNSTABLE_OFFSETS_VERSION: Final = 7
 
 
 class Commits:
@@ -88,15 +91,8 @@ class Commits:
             names = [*known] if wanted is None else [one.name for one in wanted]
             topics, refused = await self._topics(names, DESCRIBE)
         except FAILURES as error:
-            code = code_of(error, GROUPS)  # version 1 has only the partitions' codes
-            failed = [
-                wire.TopicOffsets(
-                    one.name, [wire.PartitionOffset(x, error=code) for x in one.indexes]
-                )
-                for one in wanted or ()
-                if self._client.header.version < 2
-            ]
-            return wire.GroupOffsets(group, failed, code)
+            code = code_of(error, GROUPS)
+            return wire.GroupOffsets(group, self._failed_topics(wanted or (), code), code)
         results = []
         everything = [wire.WantedOffsets(name, one.indexes) for name, one in topics.items()]
         for one in everything if wanted is None else _without_repeats(wanted):
@@ -111,6 +107,21 @@ class Commits:
             if offsets:
                 results.append(wire.TopicOffsets(one.name, offsets))
         return wire.GroupOffsets(group, results)
+
+    def _failed_topics(
+        self, wanted: Sequence[wire.WantedOffsets], code: Code
+    ) -> list[wire.TopicOffsets]:
+        """Return the partitions to list beside an error of the whole group."""
+        version = self._client.header.version
+        if version >= UNSTABLE_OFFSETS_VERSION and code in _OF_COORDINATOR:
+            # librdkafka retries only for this code. Otherwise it never reads these partitions.
+            code = Code.UNSTABLE_OFFSET_COMMIT
+        elif version >= GROUP_ERROR_VERSION:
+            return []
+        return [
+            wire.TopicOffsets(one.name, [wire.PartitionOffset(x, error=code) for x in one.indexes])
+            for one in wanted
+        ]
 
     async def _topics(
         self, names: Sequence[str], acl_operation: str
