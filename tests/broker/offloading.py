@@ -54,10 +54,12 @@ def tiers(topic: Topic) -> list[str]:
 
 async def moved_to_store(topic: Topic) -> None:
     """Offload all messages, whatever the policies are, and leave none in a cache."""
-    policies, topic.policies = topic.policies, replace(topic.policies, offload_deletion_lag_ms=0)
     await topic.offloader.request()
     await until(lambda: not topic.offloader.is_running)
-    topic.policies = policies
+    log = topic.log.managed
+    for info in log.record.ledgers:
+        if info.on_bookies:
+            await log.offloaded_ledgers(topic.offloader.offloading).free_bookies(info)
     assert {*tiers(topic)} == {"store"}
     topic.log.evict_from_cache()
 
