@@ -43,6 +43,7 @@ async def test_a_start_is_broken_off_and_releases_its_resources(
     assert "SIGTERM: giving up the start" in caplog.text
 
 
+@pytest.mark.extended
 async def test_what_serves_is_left_in_order(caplog: pytest.LogCaptureFixture) -> None:
     left = asyncio.Event()
 

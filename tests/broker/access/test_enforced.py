@@ -71,6 +71,7 @@ async def test_what_is_taken_back_ends_streams_that_are_open(made: Machine) -> N
             await (await app.create_producer(ORDERS)).send(b"still allowed")
 
 
+@pytest.mark.extended
 async def test_a_client_outlives_its_token_when_it_has_a_new_one(
     made: Machine, tmp_path: Path
 ) -> None:

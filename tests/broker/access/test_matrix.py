@@ -110,6 +110,7 @@ def test_the_matrix_names_only_operations_that_exist() -> None:
     assert {*" ".join(ALLOWED.values()).split()} <= {*RULES}
 
 
+@pytest.mark.extended
 async def test_every_rpc(node: BrokerNode) -> None:
     methods = [
         method
@@ -151,6 +152,7 @@ async def test_every_multiplexed_stream(node: BrokerNode) -> None:
                 assert error.code == broker_pb2.UNAUTHORIZED, (name, role, tenant)
 
 
+@pytest.mark.extended
 async def test_every_route_of_rabbitmq(node: BrokerNode) -> None:
     async with aiohttp.ClientSession(f"http://{node.admin_address}") as http:
         for route, role, tenant in product(RABBITMQ_ROUTES, ROLES, ("shop", "other")):
@@ -165,6 +167,7 @@ async def test_every_route_of_rabbitmq(node: BrokerNode) -> None:
                 assert answer.status == 401, (route.method, url, role)
 
 
+@pytest.mark.extended
 async def test_every_route_and_page(node: BrokerNode) -> None:
     calls = [(one.method, one.path, one.operation) for one in chain(*ROUTES.values())]
     calls += [("GET", path, name) for path, name in PAGES.items() if name != "cluster.health"]

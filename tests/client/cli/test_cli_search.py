@@ -33,6 +33,7 @@ def test_matches_print_as_read_prints_them_and_a_stopped_search_resumes(url):
     assert "0 found in 3 messages" in run(url, "search", "searched", "--key", "other").stderr
 
 
+@pytest.mark.extended
 def test_a_trace_and_a_diagnosis_show_hostile_names_as_text(url):
     with Client(url) as client, client.create_producer("traced") as producer:
         client.admin.subscriptions.create("traced", "billing; rm $x")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,6 +23,7 @@ def queues_of(keys: list[str | None]) -> tuple[KeyQueues, list[Any]]:
 
 
 @given(NAMES, st.randoms(use_true_random=False))
+@pytest.mark.extended
 def test_each_once_and_of_a_key_one_at_a_time_in_order(keys: Any, chance: Any) -> None:
     queues, messages = queues_of(keys)
     begun: list[Any] = []

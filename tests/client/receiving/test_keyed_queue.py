@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -126,4 +127,4 @@ def places_of(found: dict[tuple[int, int], int]) -> list[tuple[int, int]]:
     ]
 
 
-TestKeyedQueue = KeyedQueueMachine.TestCase
+TestKeyedQueue = pytest.mark.extended(KeyedQueueMachine.TestCase)

@@ -89,6 +89,7 @@ async def test_a_name_server_that_hangs_costs_neither_the_start_nor_the_session(
     await store.close()
 
 
+@pytest.mark.extended
 async def test_an_only_server_that_ignores_the_first_connection_is_tried_again(
     zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -141,6 +141,7 @@ async def test_the_loop_runs_on_while_the_server_is_silent(
             await reading
 
 
+@pytest.mark.extended
 async def test_a_crashed_server_keeps_sessions_and_its_data(
     zookeeper: ZooKeeperServer, store: ZooKeeperStore
 ) -> None:

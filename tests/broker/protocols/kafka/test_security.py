@@ -97,6 +97,7 @@ async def test_confluent_kafka_uses_tls_with_a_password_or_a_certificate(made, t
         await publish(node, **tls, **plain, **{"security.protocol": "SASL_SSL"})
 
 
+@pytest.mark.extended
 async def test_a_connection_that_only_reads_ends_with_its_user(made, tmp_path):
     users(file := tmp_path / "users", "set", "root", given="secret\n")
     settings = access(users_file=str(file), limits=AuthenticationLimits(cache_s=1))

@@ -146,6 +146,7 @@ async def test_every_request_needs_its_permission(made):
             await app.next("close_producer")
 
 
+@pytest.mark.extended
 async def test_a_client_that_answers_the_challenge_keeps_its_producer(made):
     async with made.broker("b1", access=access(), pulsar_port=0) as node:
         await prepare(node)

@@ -167,6 +167,7 @@ async def test_a_repeated_attempt_gets_the_messages_of_a_lost_response(raw):
     assert attempts(await raw.take("t", attempt_id="1", **PUSH)) == [1]
 
 
+@pytest.mark.extended
 async def test_a_long_poll_ends_before_its_deadline_or_with_a_message_of_any_partition(raw, sdk):
     await sdk.admin.topics.create("p", partitions=3)
     await raw.receive("p")
@@ -224,6 +225,7 @@ async def test_a_message_group_waits_for_its_leased_or_failed_message(nodes, raw
     "seed", [1, *(pytest.param(x, marks=pytest.mark.extended) for x in (0, 2))]
 )
 @limits(max_attempts=1_000)
+@pytest.mark.extended
 async def test_message_groups_stay_in_order_through_failures_moves_and_growth(
     raw, at_owner, sdk, seed
 ):

@@ -99,6 +99,7 @@ async def test_a_cached_consumer_finds_new_partitions(monkeypatch):
         assert ([one.payload for one in got], await two.backlog()) == ([b"new"], 0)
 
 
+@pytest.mark.extended
 async def test_a_cancelled_long_poll_takes_no_message():
     async with pair() as two:
         await two.create()
@@ -318,6 +319,7 @@ async def test_requests_are_bounded_and_a_stop_ends_long_polls():
         await refused(two.far.publish(b""), "UNAVAILABLE", "stopping")
 
 
+@pytest.mark.extended
 async def test_a_burst_in_one_batch_is_shared_among_waiting_requests():
     async with pair() as two:
         await two.create()

@@ -198,6 +198,7 @@ async def test_the_refusals_of_a_topic_have_their_codes():
         await refused(in_memory, "FAILED_PRECONDITION", "cannot delay")
 
 
+@pytest.mark.extended
 async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
     limits = GatewayLimits(pending_bytes=80_000, timeout_s=2)
     async with pair(gateway=limits) as two:

@@ -145,6 +145,7 @@ async def test_tags_that_nobody_could_ask_for_are_refused() -> None:
                 producer.send(b"x", tag=tag)  # type: ignore[arg-type]
 
 
+@pytest.mark.extended
 async def test_the_blocking_sdk_and_the_command_line() -> None:
     def work(url: str) -> None:
         run = CliRunner().invoke

@@ -42,6 +42,7 @@ def test_shares_are_even_and_only_what_must_move_moves(changes: list[tuple[bool,
         before = after
 
 
+@pytest.mark.extended
 def test_ten_thousand_consumers_have_a_share_each() -> None:
     slots: StickySlots[int] = StickySlots()
     for number in range(10_000):

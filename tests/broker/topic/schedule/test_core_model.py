@@ -462,7 +462,7 @@ class ScheduleMachine(RuleBasedStateMachine):
 
 
 ScheduleMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
-TestScheduleMachine = ScheduleMachine.TestCase
+TestScheduleMachine = pytest.mark.extended(ScheduleMachine.TestCase)
 
 
 @pytest.mark.extended

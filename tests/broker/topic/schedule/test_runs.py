@@ -470,6 +470,7 @@ async def test_what_was_cancelled_is_not_in_memory_until_it_would_be_due(
         assert batches_alive() <= before + 4
 
 
+@pytest.mark.extended
 async def test_a_list_holds_one_block_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages may be large, and a page have thousands of them."""
     async with world() as made:

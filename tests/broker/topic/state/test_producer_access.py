@@ -250,4 +250,4 @@ class AccessMachine(RuleBasedStateMachine):
 
 
 AccessMachine.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
-TestAccessMachine = AccessMachine.TestCase
+TestAccessMachine = pytest.mark.extended(AccessMachine.TestCase)

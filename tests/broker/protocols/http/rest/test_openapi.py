@@ -19,6 +19,7 @@ def example_of(path: str) -> str:
     return PLACEHOLDER.sub("1", path.replace("{domain}", "persistent"))
 
 
+@pytest.mark.extended
 async def test_document_and_routes_are_the_same() -> None:
     async with rest() as call:
         _, document = await call("GET", "/openapi.json")
