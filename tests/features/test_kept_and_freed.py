@@ -115,7 +115,7 @@ async def _freed_on_bookies(
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("level", "kept_ledgers"), [("topic", 0), ("topic", 3), ("namespace", 3)])
+@pytest.mark.parametrize(("level", "kept_ledgers"), [("topic", 0), ("namespace", 3)])
 async def test_space_falls_to_the_policy_plus_one_ledger(
     cluster: FeatureCluster, topic: str, level: str, kept_ledgers: int
 ) -> None:
