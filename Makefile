@@ -67,8 +67,8 @@ test-extended: bytecode zookeeper .cache/axe.js ## Run the further seeds and hea
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
-	@$(python) -m pytest -n 2 --dist loadfile -m "not alone"
-	@$(python) -m pytest -m alone
+	@status=0; $(python) -m pytest -n 2 --dist loadfile -m "not alone" || status=$$?; \
+		[ $$status -gt 1 ] || $(python) -m pytest -m alone; exit $$status
 
 test-interop: bytecode ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
 	@$(python) -m tests.interop.pulsar_clients
