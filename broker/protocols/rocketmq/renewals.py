@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -26,7 +27,7 @@ class _Leases:
     """One client's leases in one subscription."""
 
     received_s: dict[str, float] = field(default_factory=dict)
-    """The time of each delivery, by ack id."""
+    """The time of each delivery, by ack id. It is -inf for a lease that is to expire."""
     attempt: int = 0
     """The hash of the id of the last receive request that got messages."""
     of_attempt: Sequence[str] = ()
@@ -100,11 +101,11 @@ class Renewals:
         if not leases.received_s:
             del client.groups[group]
 
-    def forget_all(self, caller: Caller) -> None:
-        """Stop renewing a client's leases, so that they expire."""
+    def let_expire(self, caller: Caller) -> None:
+        """Stop renewing a client's leases. It can still give them back until the next round."""
         if (client := self._clients.get(caller.key)) is not None:
-            self._count(client, -client.count)
-            client.groups.clear()
+            for leases in client.groups.values():
+                leases.received_s = dict.fromkeys(leases.received_s, -math.inf)
 
     async def give_back_attempt(self, caller: Caller, group: Group, attempt_id: str) -> None:
         """Return the messages of an attempt that the client repeats, since it got no response."""

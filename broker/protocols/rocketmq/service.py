@@ -130,12 +130,15 @@ class Service:
         return await self._consuming.receive(caller, request, partial(_write, context))
 
     async def _serve_telemetry(self, caller: Caller, context: Any) -> None:
+        """Serve the stream. If its connection is lost, a response with messages may be lost too."""
         read = partial(_read, pb.TelemetryCommand, context)
         try:
             await self.telemetry.serve(caller, context, read, partial(_write, context))
-        except asyncio.CancelledError:
-            self.renewals.forget_all(caller)  # the connection may have lost a response too
+        except (asyncio.CancelledError, _Gone, TimeoutError):
+            self.renewals.let_expire(caller)
             raise
+        # gRPC may report a lost connection as the end of the requests, before it cancels the call.
+        self.renewals.let_expire(caller)
 
     async def _terminate(self, caller: Caller, _request: pb.Unread) -> pb.StatusResponse:
         await self.renewals.give_back_all(caller)

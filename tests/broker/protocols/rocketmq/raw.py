@@ -195,6 +195,11 @@ class Telemetry:
                 raise EOFError
         return checked(pb.TelemetryCommand.FromString(frame))
 
+    async def end(self) -> None:
+        """Stop writing, and wait until the broker has ended the stream."""
+        await self._call.done_writing()
+        assert await self._call.read() is grpc.aio.EOF
+
     async def question(self) -> pb.RecoverOrphanedTransactionCommand:
         return (await self.read()).recover_orphaned_transaction_command
 

@@ -148,6 +148,28 @@ async def test_renewals_end_with_a_connection_that_may_have_lost_a_response(node
     assert attempts(await raw.take("t", attempt_id="2", **PUSH)) == [2]
 
 
+@limits(lease_s=0.3, client_timeout_s=3_600)
+async def test_renewals_end_with_the_stream_since_a_lost_connection_can_look_the_same(raw):
+    await raw.send("t", b"a", message_group="k")
+    async with raw.telemetry(client_type=pb.PUSH_CONSUMER) as stream:
+        await raw.take("t", attempt_id="1", **PUSH)
+        await stream.end()
+
+    assert attempts(await raw.take("t", attempt_id="2", **PUSH)) == [2]
+
+
+@limits(lease_s=600)
+async def test_a_consumer_that_terminates_after_its_stream_gives_its_messages_back(raw, at_owner):
+    await raw.send("t", b"a")
+    async with raw.telemetry(client_type=pb.PUSH_CONSUMER) as stream:
+        await raw.take("t", **PUSH)
+        await stream.end()
+
+    await raw.call("NotifyClientTermination", pb.Unread())
+
+    assert attempts(await at_owner.take("t")) == [1]
+
+
 @limits(max_leases=20)
 async def test_a_push_consumer_has_a_limit_of_leases(raw):
     await raw.send_all([raw.message("t", b"a") for _ in range(3)])
