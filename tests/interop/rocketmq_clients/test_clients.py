@@ -152,10 +152,11 @@ def test_transactions_end_after_the_owner_died(scene):
 
     assert received(client, scene.topic, {"first"}) == {"first"}
     retried(client, "rollback", "dropped")
+    # After the last decision, the schedule may forget all three (H3).
+    assert "already rolled back" in client.attempt("commit", "dropped")
     retried(client, "commit", "second")
 
     assert received(client, scene.topic, {"second"}) == {"second"}
-    assert "already rolled back" in client.attempt("commit", "dropped")
 
 
 def test_a_check_back_decides_the_half_messages_of_a_dead_producer_and_owner(scene):
