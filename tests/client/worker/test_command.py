@@ -56,6 +56,8 @@ app = magnetar.App()
 @app.function(os.environ["TOPIC"], "s", output=os.environ["TOPIC"] + "-out", concurrency=8)
 async def copy(number: int):
     await asyncio.sleep(0.01)
+    while not os.path.exists(f"allow-{number // 500 * 500}"):
+        await asyncio.sleep(0.01)
     return number
 """
 
@@ -242,16 +244,20 @@ def test_every_input_has_its_output_after_the_worker_and_the_owners_are_killed(t
         def progress():
             return client.admin.subscriptions.stats("in-out", "keeps").backlog_messages
 
+        def start_on(first):
+            # 500 inputs at a time, or the worker could finish while a broker restarts.
+            (tmp_path / f"allow-{first}").touch()
+            folder.until(lambda: progress() > first + 100)
+
         with folder.worker():
-            folder.until(lambda: progress() > 100)
+            start_on(0)
         with folder.worker():
-            for topic in ("in", "in-out"):
-                before = progress()
-                folder.until(lambda before=before: progress() > before + 100)
+            for topic, first in (("in", 500), ("in-out", 1_000)):
+                start_on(first)
                 owner = THREAD.run(cluster.owner_of(topic))
-                assert progress() < 2_000
                 cluster.kill(owner)
                 cluster.restart(owner)
+            start_on(1_500)
             wait_until_drained(client, "in", "s", timeout_s=LIMIT_S)
         outputs.close()
 
