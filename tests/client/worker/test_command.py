@@ -22,9 +22,10 @@ from tests.client.worker.conftest import read_all
 
 LIMIT_S = 90
 JOBS = """
-import asyncio, os, time
+import asyncio, os, signal, time
 import magnetar
 
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
 app = magnetar.App()
 TOPIC = os.environ["TOPIC"]
 
