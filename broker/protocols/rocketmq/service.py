@@ -103,12 +103,18 @@ class Service:
         try:
             return await authenticate(self._broker, context)
         except MagnetarError:
-            # If a call ends while its client still writes, gRPC's Python client reports an internal
-            # error instead of the response.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
-                    await context.read()
+            await self._skip_request(context)
             raise
+
+    async def _skip_request(self, context: Any) -> None:
+        """Wait for the first request of a call that is refused.
+
+        If a call ends while its client still writes, gRPC's Python client reports an internal
+        error instead of the response.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
+                await context.read()
 
     def _unary(
         self, kind: type[Request], handle: Callable[[Caller, Request], Awaitable[Message]]
@@ -133,7 +139,12 @@ class Service:
         """Serve the stream. If its connection is lost, a response with messages may be lost too."""
         read = partial(_read, pb.TelemetryCommand, context)
         try:
-            await self.telemetry.serve(caller, context, read, partial(_write, context))
+            entry = await self.telemetry.admit(caller, context)
+        except MagnetarError:
+            await self._skip_request(context)
+            raise
+        try:
+            await self.telemetry.serve(caller, entry, read, partial(_write, context))
         except (asyncio.CancelledError, _Gone, TimeoutError):
             self.renewals.let_expire(caller)
             raise

@@ -81,11 +81,8 @@ class Telemetry:
         caller = replace(caller, connected_ms=stream.caller.connected_ms)
         return _with_connection(caller, stream.caller.principal.connection)
 
-    async def serve(self, caller: Caller, context: Any, read: Read, write: Write) -> None:
-        """Serve a stream, which is the client's entry in the register of connections.
-
-        It lasts until its client, its credentials or this broker end. Raises TooManyConnections.
-        """
+    async def admit(self, caller: Caller, context: Any) -> Connection:
+        """Register a stream as its client's connection. Raises TooManyConnections."""
         register, principal = self._broker.connections, caller.principal
         namespace = Resource.named(namespace=full_namespace(caller.namespace))
         tenant = await register.permitted_tenant(principal, namespace) if caller.namespace else ""
@@ -95,11 +92,15 @@ class Telemetry:
             headers.get("x-mq-language"), headers.get("x-mq-client-version"), caller.client_id
         )
         register.admit(entry, principal, tenant)
+        return entry
+
+    async def serve(self, caller: Caller, entry: Connection, read: Read, write: Write) -> None:
+        """Serve a stream until its client, its credentials or this broker end; then remove it."""
         caller = replace(caller, connected_ms=self._broker.clock.wall_ms())
         try:
             await self._serve(_with_connection(caller, entry), read, write)
         finally:
-            register.remove(entry)
+            self._broker.connections.remove(entry)
 
     async def _serve(self, caller: Caller, read: Read, write: Write) -> None:
         stream = self._newest[caller.key] = Stream(caller)

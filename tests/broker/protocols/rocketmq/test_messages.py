@@ -9,7 +9,7 @@ import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import ms_of, time_of
-from broker.protocols.rocketmq.service import UNSUPPORTED
+from broker.protocols.rocketmq.service import SERVICE, UNSUPPORTED
 from magnetar.errors import NotSupported, TopicNotFound
 from tests.broker.protocols.rocketmq.conftest import kill, limits, until
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, HOUR_MS, Refused, bodies, connected
@@ -65,6 +65,17 @@ async def test_clients_get_complete_settings_up_to_a_limit_of_clients(raw):
         with pytest.raises(Refused, match="TOO_MANY_REQUESTS"):
             async with raw.telemetry():
                 pass
+
+
+@limits(max_clients=1)
+async def test_a_client_beyond_the_limit_learns_the_reason_although_it_writes_late(raw):
+    async with raw.telemetry():
+        late = raw.channel.stream_stream(f"/{SERVICE}/Telemetry")(metadata=raw.metadata)
+        await raw.route("t")  # meanwhile, the broker finds that the limit is reached
+
+        await late.write(pb.TelemetryCommand().SerializeToString())
+
+        assert pb.StatusResponse.FromString(await late.read()).status.code == pb.TOO_MANY_REQUESTS
 
 
 async def test_tags_and_sql_filter_the_messages_of_a_group(raw, at_owner):
