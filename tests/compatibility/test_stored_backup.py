@@ -13,6 +13,7 @@ import pytest
 
 from magnetar import Client
 from magnetar.errors import MagnetarError
+from magnetar.runtime.clock import SystemClock
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_share_groups import has_nothing, take
@@ -21,7 +22,7 @@ from tests.broker.protocols.mqtt.test_retained import NAMES
 from tests.compatibility import write_backup
 from tests.compatibility.conftest import RELEASES, unpack
 from tests.compatibility.write_backup import DENIAL, OFFLOADED, PATTERNS, SALES, alarms
-from tests.compatibility.write_protocols import Server
+from tests.compatibility.write_protocols import HOUR_MS, Server
 from tests.server.commands import RUN_LIMIT_S, succeed
 from tests.sim.kafka.share_member import ShareMember
 from tests.sim.kafka.wire import batch
@@ -39,7 +40,9 @@ def folder(request, tmp_path: Path) -> Path:
     return (tmp_path / "written").rename(tmp_path / "backup")  # as an archive is moved
 
 
-async def test_the_folder_and_its_restored_backup_have_everything(folder: Path):
+async def test_the_folder_and_its_restored_backup_have_everything(folder: Path, monkeypatch):
+    wall_ms = SystemClock.wall_ms  # an archive gets old, so nothing in it may expire
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + 365 * 24 * HOUR_MS)
     written, store = json.loads((folder / "written.json").read_text()), folder / "store"
     options = "--data", folder / "restored", "--object-store", store
     await asyncio.to_thread(succeed, "restore", store, *options)
