@@ -94,6 +94,8 @@ class QueueLength:
         self._head = self._restarts = 0
         """No message before this ordinal was waiting at the last drop."""
         self.has_unlimited_consumer = False
+        self.expected_credit = 0
+        """The credit that consumers are about to send for messages that they have requeued."""
         self.overflowed_messages = 0
         """The messages that were refused or dropped since the topic was loaded."""
         self._overflowed_at = 0
@@ -128,7 +130,8 @@ class QueueLength:
     def _wanted(self) -> int:
         """The number of messages that waiting consumers are about to get."""
         capacities = map(self._dispatcher.sender.capacity, self._subscription.consumers)
-        return sum(capacities) + UNLIMITED_MESSAGES * self.has_unlimited_consumer
+        unlimited = UNLIMITED_MESSAGES * self.has_unlimited_consumer
+        return sum(capacities) + self.expected_credit + unlimited
 
     async def _room(self, *, for_dropping: bool = False) -> tuple[int, int]:
         """Return how many more messages and bytes fit. Waiting consumers take some at once."""

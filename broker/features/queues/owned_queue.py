@@ -51,6 +51,7 @@ class LinkedConsumer:
     attach: Attach
     limit: int = 0
     last_delivery_ms: int = 0
+    expected_credit: int = 0
 
 
 class OwnedQueue:
@@ -319,6 +320,7 @@ class OwnedQueue:
         self._consumers.pop(consumer, None)
         self._leaving.pop(consumer, None)
         self._set_reading(consumer, False)
+        self._clear_expected_credit(consumer)
         if is_leaving:
             self._leaving[consumer] = None
         consumer.session.permits = 0
@@ -327,8 +329,24 @@ class OwnedQueue:
             self.apply_credit(first)
         self.wake()
 
+    def requeued(self, consumer: LinkedConsumer, messages: int) -> None:
+        """Exempt a quorum queue's requeued messages from its length limits until the next credit.
+
+        The consumer has room for them again, but its credit is a later request of the link.
+        """
+        if self.rules.queue_type == QUORUM and consumer in self._consumers:
+            consumer.expected_credit += messages
+            self.length.expected_credit += messages
+
+    def _clear_expected_credit(self, consumer: LinkedConsumer) -> None:
+        if consumer.expected_credit:
+            self.length.expected_credit -= consumer.expected_credit
+            consumer.expected_credit = 0
+            self.wake()
+
     def apply_credit(self, consumer: LinkedConsumer) -> None:
         """Set a consumer's permits from its limit, unless it is removed or inactive."""
+        self._clear_expected_credit(consumer)
         session, first = consumer.session, next(iter(self._consumers), None)
         if (consumer is first and not self._leaving) or (
             consumer in self._consumers and not self.rules.single_active_consumer

@@ -40,9 +40,9 @@ GETTER: Final = 0
 GET_TURNS: Final = 3
 GET_POLL_S: Final = 0.002
 GET_TIMEOUT_S: Final = 5.0
+"""How long `get` waits for a message that is counted, but that an open transaction may hold up."""
 GET_OFFLOADED_S: Final = 10.0
 """How much longer `basic.get` waits for the object store."""
-"""How long `get` waits for a message that is counted, but that an open transaction may hold up."""
 ALL_AGES_MS: Final = -(1 << 40)
 
 
@@ -293,6 +293,8 @@ class QueueSession:
             elif consumer is not None:
                 if one.kind == pb.Outcome.UNUSED:
                     self._subscription.dispatcher.sender.put_back_redeliveries()
+                else:
+                    self._queue.requeued(consumer, mask.bit_count())
                 consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
                 self._queue.wake()
         if acknowledged:

@@ -626,6 +626,46 @@ async def test_an_owner_that_has_missed_a_policy_discards_nothing(cluster, raw, 
     assert await raw.count("q") == 2
 
 
+@pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
+async def test_a_full_quorum_queue_keeps_a_requeued_message_for_its_consumer(
+    cluster, raw, monkeypatch, limit
+):
+    await raw.declare("r", queue_type="quorum", **{limit: 1})
+    await raw.consume("r", prefetch=1)
+    await raw.publish("r", b"a", b"b")
+    [held] = await raw.receive()
+    queue, handle = cluster.loaded("r")[1].features.open(Queues).own, QueueSession.handle
+
+    async def handle_after_the_timer(session, request):
+        await queue.enforce_length()
+        return await handle(session, request)
+
+    monkeypatch.setattr(QueueSession, "handle", handle_after_the_timer)
+    raw.send(Method.BASIC_REJECT, held.tag, True)
+
+    assert await raw.bodies() == [b"a"]
+    assert await raw.count("r") == 1
+    await raw.publish("r", b"c")
+    assert await raw.drained("r") == [b"c"]
+
+
+async def test_a_quorum_queue_keeps_no_room_for_a_consumer_that_left_before_its_credit(
+    raw, monkeypatch
+):
+    await raw.declare("r", queue_type="quorum", max_length=1)
+    tag = await raw.consume("r", prefetch=1)
+    await raw.publish("r", b"a")
+    [held] = await raw.receive()
+    monkeypatch.setattr(QueueSession, "_credit", lambda _session, _credit: None)
+    raw.send(Method.BASIC_REJECT, held.tag, True)
+    await eventually(lambda: raw.count("r"), 1)
+
+    await raw.call(Method.BASIC_CANCEL, tag, False)
+
+    await raw.publish("r", b"b")
+    assert await raw.drained("r") == [b"b"]
+
+
 @pytest.mark.parametrize("how", ["get", "cancel"])
 async def test_a_message_times_out_behind_one_without_a_timeout(raw, monkeypatch, how):
     monkeypatch.setattr("broker.protocols.amqp.consuming.MAX_CHECK_S", 0.05)
