@@ -18,6 +18,7 @@ The sessions:
 - `login`: authenticates a connection, and asks for new credentials before they expire.
 - `lookups`: finds partitions, owners and the topics of a namespace.
 - `producers`, `consumers`: the producers and consumers of a connection.
+- `unsent`: keeps the messages of a split batch until their consumer has permits.
 - `schemas`: the schemas of topics.
 - `transactions`: the requests to a transaction coordinator.
 """

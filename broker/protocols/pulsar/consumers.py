@@ -27,6 +27,7 @@ from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
 from broker.protocols.pulsar.frames import encode, text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import (
+    EARLY_CHUNK,
     acknowledged_position,
     id_fields,
     start_position,
@@ -44,6 +45,7 @@ from broker.protocols.pulsar.outbound import (
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
+from broker.protocols.pulsar.unsent import Command, Unsent, UnsentTotal
 from broker.service.administration.requests import AuditEntry
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from magnetar.dead_letter import ABORTED_REASON
@@ -86,6 +88,7 @@ class Consumers:
         self.login = login
         self.schemas = schemas
         self.seeks = seeks
+        self.unsent_total = UnsentTotal()
         self._all: dict[int, Consumer] = {}
 
     def subscribe(self, request: pb.Subscribe) -> None:
@@ -116,7 +119,7 @@ class Consumers:
         """Add permits to a consumer, up to `MAX_PERMITS`."""
         consumer = self._all.get(request.consumer_id)
         if consumer is not None and (session := consumer.session) is not None:
-            session.add_permits(min(request.permits, MAX_PERMITS - session.permits))
+            consumer.add_permits(session, request.permits)
 
     def acknowledge(self, request: pb.Ack) -> None:
         """Acknowledge messages, and respond only if the command has a request id."""
@@ -212,6 +215,7 @@ class Consumer:
         self._skips_by_index = False
         """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
+        self._unsent = Unsent(self._client.write, consumers.unsent_total)
         self._partition = -1
         self._seek_key = ("", "", "")
         self._opening: asyncio.Task[None] | None = None
@@ -303,22 +307,28 @@ class Consumer:
                 session.permits -= sum(one.messages for one in batches) - charged
             elif self._is_shared:
                 self._chunks.add(delivery, session.held)
+            is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
             for entry_id, batch, messages, pending in batches:
                 self._traffic.count_out(messages, len(batch))
-                client.write(
-                    encode(
-                        "deliver",
-                        len(batch),
-                        consumer_id=self.id,
-                        message_id=id_fields(
-                            delivery.ledger_id, entry_id, partition=self._partition
-                        ),
-                        redelivery_count=delivery.redelivery_count,
-                        pending=words_of(pending) if pending else None,
-                        consumer_epoch=self._epoch,
-                    )
+                frame = encode(
+                    "deliver",
+                    len(batch),
+                    consumer_id=self.id,
+                    message_id=id_fields(delivery.ledger_id, entry_id, partition=self._partition),
+                    redelivery_count=delivery.redelivery_count,
+                    pending=words_of(pending) if pending else None,
+                    consumer_epoch=self._epoch,
                 )
-                client.write(batch)
+                if is_split or self._unsent.messages:
+                    self._unsent.add(Command(frame, batch, messages, needs_permit=is_split))
+                else:
+                    client.write(frame)
+                    client.write(batch)
+        self._unsent.send(session.permits)
+
+    def add_permits(self, session: ConsumerSession, permits: int) -> None:
+        session.add_permits(min(permits, MAX_PERMITS - session.permits))
+        self._unsent.send(session.permits)
 
     def _batches_of(self, delivery: Delivery, is_renumbered: bool) -> list[Outbound]:
         max_bytes = self._client.max_message_bytes
@@ -477,8 +487,11 @@ class Consumer:
             return
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch
+        unsent = self._unsent.clear()  # they are redelivered too
         if not session.redeliver_all(counted=self._is_shared):
             self._finish()
+        elif unsent:
+            session.add_permits(unsent)
 
     async def seek(self, session: ConsumerSession, request: pb.Seek) -> None:
         """Move the subscription to a message id or a publish time. The client then reconnects."""
@@ -576,6 +589,7 @@ class Consumer:
             return
         self._is_discarded = True
         self._consumers.remove(self)
+        self._unsent.clear()
         if self._opening is not None:
             self._opening.cancel()
         session, self.session = self.session, None

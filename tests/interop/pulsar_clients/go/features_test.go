@@ -184,7 +184,8 @@ func TestFailoverSubscription(*testing.T) {
 func TestSharedSubscription(*testing.T) {
 	options := consumerOptions{Type: pulsar.Shared, ReceiverQueueSize: 5}
 	first, second := subscribe(options), subscribe(options)
-	send(newProducer(batching), 0, 100)
+	// A consumer's share of a batch is larger than its queue.
+	send(newProducer(producerOptions{BatchingMaxMessages: 50, BatchingMaxPublishDelay: time.Hour}), 0, 100)
 	shares := share(first, second, 100)
 	expect(true, len(shares[0]) > 0 && len(shares[1]) > 0)
 }
