@@ -70,7 +70,7 @@ test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, includin
 	@status=0; $(python) -m pytest -n 2 --dist loadfile -m "not alone" || status=$$?; \
 		[ $$status -gt 1 ] || $(python) -m pytest -m alone; exit $$status
 
-test-interop: bytecode ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
+test-interop: bytecode zookeeper ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
 	@$(python) -m tests.interop.pulsar_clients
 	@$(python) -m tests.interop.go_suite
 	@$(python) -m tests.interop.kafka_clients
