@@ -256,6 +256,7 @@ def test_every_input_has_its_output_after_the_worker_and_the_owners_are_killed(t
             for topic, first in (("in", 500), ("in-out", 1_000)):
                 start_on(first)
                 owner = THREAD.run(cluster.owner_of(topic))
+                assert progress() < 2_000
                 cluster.kill(owner)
                 cluster.restart(owner)
             start_on(1_500)
