@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,6 +15,15 @@ from magnetar.errors import DiskFailure
 from magnetar.runtime import file_disk
 from magnetar.runtime.disk import DiskFull
 from magnetar.runtime.file_disk import FREE_STEP_BYTES, FileDisk
+
+
+def descriptors_in(folder: Path) -> int:
+    """Count this process's descriptors of a folder and its files. Other threads close sockets."""
+    count = 0
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):
+            count += link.readlink().is_relative_to(folder)
+    return count
 
 
 async def test_appends_are_read_back_across_a_reopen(tmp_path: Path) -> None:
@@ -128,17 +138,17 @@ def test_a_folder_belongs_to_one_process_at_a_time(tmp_path: Path) -> None:
 
 async def test_a_disk_of_many_files_keeps_few_open(tmp_path: Path) -> None:
     disk = FileDisk(tmp_path, open_files=4)
-    before = len(os.listdir("/dev/fd"))
+    before = descriptors_in(tmp_path)
     files = [await disk.create(f"log-{number}") for number in range(20)]
     for number, file in enumerate(files):
         await file.append_and_sync([b"%d" % number])
-    assert len(os.listdir("/dev/fd")) <= before + 4
+    assert before < descriptors_in(tmp_path) <= before + 4
     assert [file.read_at(0, 10) for file in files] == [b"%d" % number for number in range(20)]
     await files[0].append_and_sync([b" again"])
     assert files[0].read_at(0, 10) == b"0 again"
     for file in files:
         file.close()
-    assert len(os.listdir("/dev/fd")) <= before
+    assert descriptors_in(tmp_path) == before
     disk.close()
 
 
@@ -147,7 +157,7 @@ async def test_a_file_that_cannot_be_made_leaves_nothing(
 ) -> None:
     disk = FileDisk(tmp_path)
     (await disk.create("log-0")).close()
-    opened = len(os.listdir("/dev/fd"))
+    opened = descriptors_in(tmp_path)
 
     def full(_descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -157,7 +167,7 @@ async def test_a_file_that_cannot_be_made_leaves_nothing(
         for _ in range(3):
             with pytest.raises(DiskFull):
                 await disk.create("log-1")
-    assert len(os.listdir("/dev/fd")) == opened
+    assert descriptors_in(tmp_path) == opened
     assert disk.names("log-") == ["log-0"]
     disk.close()
 

@@ -60,14 +60,14 @@ async def test_a_suspended_session_keeps_its_ephemerals() -> None:
 
 
 async def test_in_memory_nothing_suspends_and_no_thread_starts() -> None:
-    threads_before = threading.active_count()
+    threads_before = set(threading.enumerate())
     session = EmbeddedStore.open(None).open_session()
 
     for call in (session.create("/a", b""), session.put("/a", b"x", 0), session.get("/a")):
         with pytest.raises(StopIteration):
             call.send(None)
 
-    assert threading.active_count() == threads_before
+    assert set(threading.enumerate()) <= threads_before
 
 
 def test_the_package_is_importable_without_its_heavy_libraries() -> None:
