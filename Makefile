@@ -116,7 +116,7 @@ chaos: bytecode zookeeper ## Break a real cluster under load (make chaos SEED=1 
 
 soak: bytecode zookeeper ## Run all protocols and features under random faults, by default for 90 minutes (make soak MINUTES=20 SEED=1)
 	@MINUTES=$(if $(filter-out 0,$(MINUTES)),$(MINUTES),90) SEED=$(or $(SEED),1) \
-		$(python) -m pytest -s -o faulthandler_timeout=0 tests/chaos/test_long_run.py
+		$(python) -m pytest -s tests/chaos/test_long_run.py
 
 bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
 	@$(python) -m bench

@@ -10,5 +10,5 @@ from tests.interop.rocketmq_clients import programs
 
 if __name__ == "__main__":
     programs.download_all()
-    pytest = ("-m", "pytest", "-o", "faulthandler_timeout=0", str(Path(__file__).parent))
+    pytest = ("-m", "pytest", str(Path(__file__).parent))
     sys.exit(network.run_isolated(*pytest, *sys.argv[1:]))
