@@ -60,7 +60,7 @@ class Environment:
             text=True,
             timeout=limit_s,
         )
-        assert bool(done.returncode) is fails, done.stdout + done.stderr
+        assert bool(done.returncode) is fails, f"{done.returncode}: {done.stdout}{done.stderr}"
         return done.stderr if fails else done.stdout
 
     def install(self, *what: str) -> None:

@@ -7,7 +7,11 @@ without copying them, and a get copies its bytes once.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import re
+import sys
+import threading
+import time
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
@@ -37,6 +41,8 @@ REQUEST_TIMEOUT: Final = timedelta(days=1)
 """Callers have their own timeouts. obstore's default would fail a large part on a slow link."""
 ABORT_TIMEOUT_S: Final = 2.0
 """How long an interrupted put waits for the store to discard its parts."""
+EXIT_TIMEOUT_S: Final = 2.0
+"""How long an exiting process waits for obstore's threads."""
 LIST_PAGE: Final = 1_000
 MAX_REASON_LENGTH: Final = 300
 
@@ -255,6 +261,21 @@ def _client(bucket: Bucket, keys: S3Keys | None) -> Client:
         )
     except (BaseError, ValueError) as error:
         raise InvalidArgument(f"cannot use s3://{bucket.name}: {_reason(error)}") from None
+
+
+@atexit.register
+def _wait_for_native_threads() -> None:
+    """Wait until no native thread runs Python code or waits for the GIL.
+
+    obstore's threads still do after they have woken the event loop with a result. If the
+    interpreter shuts down meanwhile, the process aborts, and obstore has no call that stops them.
+    """
+    deadline_s = time.monotonic() + EXIT_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        # Unlike `_current_frames`, this also lists the threads that have no Python frame.
+        if sys._current_exceptions().keys() <= {one.ident for one in threading.enumerate()}:
+            return
+        time.sleep(0.001)
 
 
 def _reason(error: Exception) -> str:

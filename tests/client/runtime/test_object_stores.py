@@ -319,6 +319,37 @@ async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_
 
 
 @pytest.mark.extended
+def test_a_process_exits_only_after_the_thread_that_delivered_a_result(s3):
+    program = """if True:
+        import asyncio, atexit, sys, threading, time
+        from magnetar.runtime import s3_store
+        from magnetar.runtime.s3_keys import S3Keys
+
+        class Loop(asyncio.SelectorEventLoop):
+            def call_soon_threadsafe(self, *arguments, **keywords):
+                super().call_soon_threadsafe(*arguments, **keywords)
+                exiting.wait()
+                for _ in range(200):
+                    time.sleep(0.001)
+                print("returned")
+
+        async def main():
+            keys = S3Keys("id", "secret")
+            bucket = s3_store.Bucket(sys.argv[1], endpoint=sys.argv[2], keys=lambda: keys)
+            await s3_store.S3Store(bucket).delete("a")
+
+        s3_store.EXIT_TIMEOUT_S, exiting = 60, threading.Event()
+        atexit.register(exiting.set)
+        Loop().run_until_complete(main())
+    """
+    command = [sys.executable, "-c", program, s3.new_bucket(), s3.endpoint]
+
+    done = subprocess.run(command, capture_output=True, text=True, timeout=90)
+
+    assert (done.returncode, done.stdout) == (0, "returned\n"), done.stderr
+
+
+@pytest.mark.extended
 def test_a_process_exits_while_its_folder_hangs(tmp_path):
     program = """if True:
         import asyncio, os, pathlib
