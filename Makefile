@@ -14,6 +14,8 @@ install = PYTHON="$(PYTHON)" scripts/setup
 unexport PYTHONDONTWRITEBYTECODE
 # Servers that start together would each compile the same modules.
 compile = $(python) -m compileall -q $(packages) && $(python) -c 'import magnetar.cli.app, server.parts'
+# With `loadfile`, pytest-xdist can wait forever after it has replaced a crashed worker.
+by_file := --dist loadfile --max-worker-restart 0
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
@@ -61,13 +63,13 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
 	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode zookeeper .cache/axe.js lint
-	@$(python) -m pytest -n 4 --dist loadfile -m "not slow and not extended"
+	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
-	@status=0; $(python) -m pytest -n 2 --dist loadfile -m "not alone" || status=$$?; \
+	@status=0; $(python) -m pytest -n 2 $(by_file) -m "not alone" || status=$$?; \
 		[ $$status -gt 1 ] || $(python) -m pytest -m alone; exit $$status
 
 test-interop: bytecode zookeeper ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
