@@ -105,6 +105,13 @@ class TopicRegistry:
     def is_loading(self, name: str) -> bool:
         return name in self._loading
 
+    async def wait_for_loads(self, is_wanted: Callable[[str], bool], timeout_s: float) -> list[str]:
+        """Wait for the wanted topics that are loading now. Return those that are still loading."""
+        loads = {name: task for name, task in self._loading.items() if is_wanted(name)}
+        if loads:
+            await asyncio.wait(loads.values(), timeout=timeout_s)
+        return [name for name, task in loads.items() if not task.done()]
+
     def is_taking_over(self, name: str) -> bool:
         """Return whether the topic is being taken from an owner that its record may still name."""
         return name in self._taking_over

@@ -22,6 +22,7 @@ from broker.features.mqtt.devices import (
 from broker.features.mqtt.feature import MQTT_SESSION, Mqtt
 from broker.features.mqtt.state.session import MqttSession
 from broker.service.administration.listing import check_scope
+from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING, Columns
 from broker.service.broker import Broker
 from broker.service.doctor.device_rules import is_suspect, is_troubled, of_device, of_history
@@ -89,9 +90,11 @@ class LocalDevices:
             self._broker,
             Resource.named(tenant=tenant, namespace=namespace, topic=topic),
         )
+        unloaded = await broker.stored_states.unloaded()
+        busy = await loading_or_closing(broker.registry, Mqtt, _allows_devices)
         unloaded = [
             one
-            for one in await broker.stored_states.unloaded()
+            for one in unloaded
             if _may_have_devices(one) and await self._is_listed(one.name, scope)
         ]
         stored = await broker.stored_states.summaries(unloaded, Mqtt.records, stored_devices)
@@ -100,6 +103,8 @@ class LocalDevices:
             by_topic[view.topic] = await _summarize(view)
         rows = [x for one in by_topic.values() for x in one.devices if state in ("", x.state)]
         problem = stored.problem if broker.inventory.complete else STILL_LISTING
+        if [name for name in busy if await self._is_listed(name, scope)]:
+            problem = STILL_LOADING
         await yield_to_loop()
         part = DEVICES.part(rows, page, {broker.settings.broker_id: problem} if problem else {})
         return DeviceList(*part, largest_topics(_totals(*one) for one in by_topic.items()))
@@ -256,7 +261,11 @@ def largest_topics(topics: Iterable[DeviceTopic]) -> tuple[DeviceTopic, ...]:
 def _may_have_devices(topic: InventoryTopic) -> bool:
     if topic.unloaded is not None and topic.unloaded.hold_kinds is not None:
         return MQTT_SESSION.code in topic.unloaded.hold_kinds
-    name = TopicName.parse(topic.name)
+    return _allows_devices(topic.name)
+
+
+def _allows_devices(topic: str) -> bool:
+    name = TopicName.parse(topic)
     return name.partition < 0 and not is_reserved(name)
 
 

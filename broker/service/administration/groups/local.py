@@ -35,6 +35,7 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
+from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING
 from broker.service.broker import Broker
 from broker.service.doctor import group_rules
@@ -111,6 +112,9 @@ class LocalGroups:
     async def coordinated(self, prefix: str) -> CoordinatedGroups:
         broker, found = self._broker, list[CoordinatorGroups]()
         unloaded = await broker.stored_states.unloaded()
+        busy = await loading_or_closing(
+            broker.registry, Groups, lambda x: _is_coordinator(x, prefix)
+        )
         stored = await broker.stored_states.summaries(
             (x for x in unloaded if _is_coordinator(x.name, prefix)), FORMAT, _stored_rows
         )
@@ -127,9 +131,10 @@ class LocalGroups:
         visibility = Visibility(broker.access)
         if not await visibility.sees_all():
             found = [one._replace(groups=await _visible(one, visibility)) for one in found]
+        problem = STILL_LOADING if busy else stored.problem
         return CoordinatedGroups(
             [one for one in found if one.groups],
-            stored.problem if broker.inventory.complete else STILL_LISTING,
+            problem if broker.inventory.complete else STILL_LISTING,
         )
 
     async def _add_share_groups(

@@ -20,6 +20,7 @@ from broker.features.transactions.feature import Transactions
 from broker.features.transactions.records import CoordinatorRecord
 from broker.features.transactions.store import TransactionStore, Unfinished
 from broker.service.administration.clients.privacy import may_see_clients
+from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows
 from broker.service.broker import Broker
 from broker.service.doctor import transaction_rules
@@ -122,6 +123,7 @@ class LocalTransactions:
         """Return this broker's rows that the current principal may see, up to the page's end."""
         broker, places, rows = self._broker, _Places(self._broker.access), []
         unloaded = await broker.stored_states.unloaded()
+        busy = await loading_or_closing(broker.registry, Transactions, _is_coordinator)
         coordinators = filter(_may_coordinate, unloaded)
         stored = await broker.stored_states.summaries(coordinators, records.FORMAT, _unfinished_in)
         by_topic, loaded = stored.by_topic, [x for x in broker.registry.all() if not x.closing]
@@ -134,6 +136,8 @@ class LocalTransactions:
             if not number % ROWS_PER_TURN:
                 await yield_to_loop()
         problem = "" if broker.inventory.complete else STILL_LISTING
+        if await places.visible(busy):
+            problem = STILL_LOADING
         if await places.visible(stored.unread):
             problem = "it has not read some unloaded coordinators yet"
         for place in await places.visible(one.name for one in unloaded if one.has_schedule):
@@ -153,11 +157,14 @@ class LocalTransactions:
         return COLUMNS.part(rows, page, {broker.settings.broker_id: problem} if problem else {})
 
 
+def _is_coordinator(topic: str) -> bool:
+    return may_be_internal(topic) and TopicName.parse(topic).base.local in TRANSACTION_TOPICS
+
+
 def _may_coordinate(topic: InventoryTopic) -> bool:
-    if not may_be_internal(topic.name):
+    if not _is_coordinator(topic.name):
         return False
-    is_idle = topic.unloaded and all(one.kind != TRANSACTION.code for one in topic.unloaded.holds)
-    return not is_idle and TopicName.parse(topic.name).base.local in TRANSACTION_TOPICS
+    return not topic.unloaded or any(one.kind == TRANSACTION.code for one in topic.unloaded.holds)
 
 
 def _unfinished_in(_topic: TopicRecord, stored: Sequence[CoordinatorRecord]) -> list[Unfinished]:

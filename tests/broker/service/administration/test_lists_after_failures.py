@@ -10,6 +10,7 @@ import pytest
 
 from broker.cluster.ownership.schedule_scanner import ScheduleScanner
 from broker.service.administration.transactions import local
+from broker.topic.topic import Topic
 from magnetar import Client
 from magnetar.errors import InvalidArgument
 from tests.broker.peers.sites import eventually
@@ -68,6 +69,18 @@ async def lists(admin) -> tuple:
     )
 
 
+async def complete_lists(admin) -> tuple:
+    """Return the first lists that claim to be complete."""
+    results = []
+
+    async def is_complete() -> bool:
+        results.append(await lists(admin))
+        return not results[-1][-1]
+
+    await eventually(is_complete)
+    return results[-1]
+
+
 async def check_lists(cluster, broker: str, names: list[str]) -> None:
     async with client_of(cluster, broker) as client:
         await eventually(partial(lists, client.admin), (names, names, names, len(names), []))
@@ -98,17 +111,61 @@ async def test_after_a_restore_the_lists_have_what_loading_finds(cluster, is_unl
         await add_rows(cluster, client, "b")
         await cluster.restore(backup)
 
-        async def is_complete() -> bool:
-            return not (await lists(client.admin))[-1]
-
-        await eventually(is_complete)
-        before = await lists(client.admin)
+        before = await complete_lists(client.admin)
         broker = cluster.brokers[OWNER].broker
         assert not broker.registry.get("persistent://public/default/mqtt")
         for one in await broker.stored_states.unloaded():
             await broker.existing_topic(one.name)
-        assert before == await lists(client.admin)
+        assert before == await complete_lists(client.admin)
         assert all("a" in names for names in before[:3]) and before[3]
+
+
+@pytest.mark.parametrize("is_loading", [True, False], ids=["loading", "closing"])
+@pytest.mark.parametrize(
+    ("kind", "prefix"),
+    [("groups", "__consumer_offsets"), ("devices", "mqtt"), ("transactions", "__transaction")],
+)
+async def test_a_list_is_incomplete_while_its_topic_loads_or_closes(
+    cluster, monkeypatch, kind, prefix, is_loading
+):
+    broker, paused, resumed = cluster.brokers[OWNER].broker, asyncio.Event(), asyncio.Event()
+    load, close = broker.registry._load, Topic.close
+
+    async def pause(one: Topic) -> Topic:
+        if one.name == topic.name:
+            paused.set()
+            await resumed.wait()
+        return one
+
+    async def load_slowly(*arguments) -> Topic:
+        return await pause(await load(*arguments))
+
+    async def close_slowly(one: Topic) -> None:
+        one.closing = True
+        await pause(one)
+        one.closing = False
+        await close(one)
+
+    async def reload() -> None:
+        await broker.unload(topic)
+        await broker.existing_topic(topic.name)
+
+    async with client_of(cluster) as client:
+        await add_rows(cluster, client, "a")
+        await complete_lists(client.admin)
+        [topic] = [one for one in broker.registry.all() if f"/{prefix}" in one.name]
+        if is_loading:
+            monkeypatch.setattr(broker.registry, "_load", load_slowly)
+        else:
+            monkeypatch.setattr(Topic, "close", close_slowly)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(reload())
+            await paused.wait()
+            meanwhile = await getattr(client.admin, kind).list()
+            resumed.set()
+
+        assert OWNER in meanwhile.page.unanswered
+        assert await complete_lists(client.admin) == (["a"], ["a"], ["a"], 1, [])
 
 
 async def test_half_messages_are_not_missing_silently_and_are_rolled_back_once(
