@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from demo.owner import owner_address
 from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, ProcessFailed, start, stop
+from demo.processes import Child, ProcessFailed, deferred_interrupts, start, stop
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 INITIALIZE_LIMIT_S: Final = 30.0
@@ -166,9 +166,10 @@ class ProcessCluster:
         log = self.directory / f"{name}.log"
         log.write_bytes(b"")
         self._commands[name] = list(command)
-        child = start(name, command, log, self.environment)
-        self.children[name] = child
-        self._started.append(child)
+        with deferred_interrupts():
+            child = start(name, command, log, self.environment)
+            self.children[name] = child
+            self._started.append(child)
 
     def _await(self, names: Sequence[str]) -> None:
         for name in names:

@@ -6,8 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -70,6 +72,30 @@ class Child:
         """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self.process.wait()
+
+
+@contextmanager
+def deferred_interrupts() -> Iterator[None]:
+    """Delay KeyboardInterrupt until the block ends, so that a new child is recorded first.
+
+    It replaces the handlers, because a child would inherit blocked signals.
+    """
+    received: list[int] = []
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = [
+        number
+        for number in (signal.SIGINT, signal.SIGTERM)
+        if is_main and signal.getsignal(number) is signal.default_int_handler
+    ]
+    try:
+        for number in numbers:
+            signal.signal(number, lambda one, _: received.append(one))
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.default_int_handler)
+        if received:
+            raise KeyboardInterrupt
 
 
 def start(

@@ -1,9 +1,12 @@
-"""Waiting for a child process."""
+"""Starting a child process, and waiting for it."""
 
+import signal
+import subprocess
 import sys
 
 import pytest
 
+from demo.cluster import ProcessCluster
 from demo.processes import ProcessFailed, start
 
 
@@ -14,3 +17,24 @@ def test_a_child_is_not_ready_because_an_earlier_one_with_its_log_was(tmp_path):
 
     with pytest.raises(ProcessFailed, match="second exited"):
         child.wait_until_ready("ready")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_child_is_stopped_if_its_start_is_interrupted(tmp_path, monkeypatch, request, number):
+    popen, started = subprocess.Popen, []
+    before = signal.signal(number, signal.default_int_handler)
+    request.addfinalizer(lambda: signal.signal(number, before))
+
+    def interrupted_popen(*arguments, **options):
+        started.append(process := popen(*arguments, **options))
+        request.addfinalizer(process.kill)
+        signal.raise_signal(number)
+        return process
+
+    monkeypatch.setattr(subprocess, "Popen", interrupted_popen)
+    with pytest.raises(KeyboardInterrupt):
+        ProcessCluster(tmp_path).start()
+
+    [process] = started
+    assert process.returncode is not None
+    assert signal.getsignal(number) is signal.default_int_handler
