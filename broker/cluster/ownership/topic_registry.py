@@ -76,6 +76,10 @@ class TopicRegistry:
         """Return whether the topic is being loaded, closed or deleted."""
         return name in self._loading or name in self._closing
 
+    def busy_names(self) -> list[str]:
+        """Return the names of the topics that are being loaded, closed or deleted."""
+        return [*self._loading, *self._closing]
+
     def check_capacity(self) -> None:
         """Raise ConnectionFailed if the broker has reached its limit of loaded topics."""
         if len(self._topics) + len(self._loading) >= self._limits.topics:

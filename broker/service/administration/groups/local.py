@@ -160,7 +160,10 @@ class LocalGroups:
 
     async def lags(self, prefix: str, with_subscriptions: bool) -> list[PartitionLags]:
         broker, start = self._broker, PERSISTENT + prefix
-        found = await unloaded_lags(broker.stored_states, start, with_subscriptions)
+        unloaded = await broker.stored_states.unloaded()
+        busy = [name for name in broker.registry.busy_names() if name.startswith(start)]
+        found = await unloaded_lags(broker.stored_states, unloaded, start, with_subscriptions)
+        found += (PartitionLags(name, False, False, {}, {}) for name in busy)
         async for topic in _in_turns(x for x in broker.registry.all() if x.name.startswith(start)):
             if not topic.closing and (with_subscriptions or topic.features.get(Groups)):
                 found.append(_loaded_lags(topic, with_subscriptions))

@@ -39,11 +39,11 @@ _RECORDS: Final = records.FORMAT._replace(
 
 
 async def unloaded_lags(
-    states: StoredStates, prefix: str, with_subscriptions: bool
+    states: StoredStates, unloaded: Sequence[InventoryTopic], prefix: str, with_subscriptions: bool
 ) -> list[PartitionLags]:
-    """Return the lags in this broker's share of the unloaded partitions whose names start so."""
+    """Return the lags of the unloaded partitions whose names start with `prefix`."""
     found, to_read = dict[str, PartitionLags](), list[InventoryTopic]()
-    for number, one in enumerate(await states.unloaded(), 1):
+    for number, one in enumerate(unloaded, 1):
         if number % TOPICS_PER_TURN == 0:
             await yield_to_loop()
         if not one.name.startswith(prefix):

@@ -120,52 +120,72 @@ async def test_after_a_restore_the_lists_have_what_loading_finds(cluster, is_unl
         assert all("a" in names for names in before[:3]) and before[3]
 
 
-@pytest.mark.parametrize("is_loading", [True, False], ids=["loading", "closing"])
-@pytest.mark.parametrize(
-    ("kind", "prefix"),
-    [("groups", "__consumer_offsets"), ("devices", "mqtt"), ("transactions", "__transaction")],
-)
-async def test_a_list_is_incomplete_while_its_topic_loads_or_closes(
-    cluster, monkeypatch, kind, prefix, is_loading
-):
+@pytest.fixture(params=["loading", "closing"])
+def during_reload(request, cluster, monkeypatch):
+    """Make a call while the topic whose name has a prefix is loading, or closing."""
     broker, paused, resumed = cluster.brokers[OWNER].broker, asyncio.Event(), asyncio.Event()
     load, close = broker.registry._load, Topic.close
 
-    async def pause(one: Topic) -> Topic:
-        if one.name == topic.name:
-            paused.set()
-            await resumed.wait()
-        return one
-
     async def load_slowly(*arguments) -> Topic:
-        return await pause(await load(*arguments))
+        topic = await load(*arguments)
+        paused.set()
+        await resumed.wait()
+        return topic
 
-    async def close_slowly(one: Topic) -> None:
-        one.closing = True
-        await pause(one)
-        one.closing = False
-        await close(one)
+    async def close_slowly(topic: Topic) -> None:
+        topic.closing = True
+        paused.set()
+        await resumed.wait()
+        topic.closing = False
+        await close(topic)
 
-    async def reload() -> None:
+    async def reload(topic: Topic) -> None:
         await broker.unload(topic)
         await broker.existing_topic(topic.name)
 
-    async with client_of(cluster) as client:
-        await add_rows(cluster, client, "a")
-        await complete_lists(client.admin)
+    async def during_reload(prefix: str, call):
         [topic] = [one for one in broker.registry.all() if f"/{prefix}" in one.name]
-        if is_loading:
+        if request.param == "loading":
             monkeypatch.setattr(broker.registry, "_load", load_slowly)
         else:
             monkeypatch.setattr(Topic, "close", close_slowly)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(reload())
+            tasks.create_task(reload(topic))
             await paused.wait()
-            meanwhile = await getattr(client.admin, kind).list()
-            resumed.set()
+            try:
+                return await call()
+            finally:
+                resumed.set()
 
-        assert OWNER in meanwhile.page.unanswered
+    return during_reload
+
+
+@pytest.mark.parametrize(
+    ("kind", "prefix"),
+    [("groups", "__consumer_offsets"), ("devices", "mqtt"), ("transactions", "__transaction")],
+)
+async def test_a_list_is_incomplete_while_its_topic_reloads(cluster, during_reload, kind, prefix):
+    async with client_of(cluster) as client:
+        await add_rows(cluster, client, "a")
+        await complete_lists(client.admin)
+
+        listed = await during_reload(prefix, getattr(client.admin, kind).list)
+
+        assert OWNER in listed.page.unanswered
         assert await complete_lists(client.admin) == (["a"], ["a"], ["a"], 1, [])
+
+
+async def test_no_lag_is_missing_silently_while_a_partition_reloads(cluster, during_reload):
+    async def lag() -> tuple[int, bool]:
+        [group] = (await client.admin.groups.list()).groups
+        return group.lag, group.is_lag_complete
+
+    async with client_of(cluster) as client:
+        await add_rows(cluster, client, "a")
+        await eventually(lag, (1, True))
+
+        assert await during_reload("t", lag) in {(0, False), (1, True)}
+        await eventually(lag, (1, True))
 
 
 async def test_half_messages_are_not_missing_silently_and_are_rolled_back_once(
