@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import typer.testing
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from magnetar.authentication import VARIABLES
 from server.garbage_collection import THRESHOLDS
@@ -25,7 +25,9 @@ pytest_plugins = ["tests.programs", "tests.s3_server"]
 REPOSITORY = Path(__file__).resolve().parent.parent
 
 # The same examples in every run, and no verdict that depends on how busy the machine is.
-settings.register_profile("magnetar", derandomize=True, deadline=None)
+settings.register_profile(
+    "magnetar", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("magnetar")
 
 

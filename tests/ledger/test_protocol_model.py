@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ledger.recovery import Aborted, Closed, LedgerRecovery, SendRead, SendReadLac
@@ -210,7 +210,7 @@ ACTIONS = st.lists(
 )
 
 
-@settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@settings(max_examples=300, deadline=None)
 @given(ACTIONS, st.booleans())
 def test_no_schedule_loses_an_acknowledged_entry(
     actions: list[tuple[str, int]], late_recovery: bool

@@ -162,7 +162,9 @@ async def test_too_long_a_frame_is_refused_by_its_sender() -> None:
 
 
 @settings(
-    max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=60,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(
     bodies=st.lists(st.binary(max_size=300), max_size=20),

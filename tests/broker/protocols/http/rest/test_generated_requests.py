@@ -79,7 +79,7 @@ async def test_every_response_is_described(
             "--checks",
             ",".join(CHECKS),
             "--suppress-health-check",
-            "filter_too_much",
+            "filter_too_much,too_slow",  # the second depends on the load of the machine
             *credentials,
             cwd=tmp_path,
             stdout=asyncio.subprocess.PIPE,
