@@ -69,7 +69,7 @@ test-extended: bytecode zookeeper .cache/axe.js ## Run the further seeds and hea
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
-	@status=0; $(python) -m pytest -n 3 $(by_file) -m "not alone" || status=$$?; \
+	@status=0; $(python) -m pytest -n 2 $(by_file) -m "not alone" || status=$$?; \
 		[ $$status -gt 1 ] || $(python) -m pytest -m alone; exit $$status
 
 test-interop: bytecode zookeeper ## Run other systems' clients, and their own tests (needs `scripts/system-packages interop`)
