@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections import defaultdict
 from contextlib import ExitStack, suppress
 
@@ -42,6 +43,7 @@ class Device:
     def __init__(self, fleet: Fleet, name: str, qos: int, options: dict) -> None:
         self.name, self.qos, self.broker, self.returns = name, qos, "", True
         self.acknowledged = 0
+        self.history: list[str] = []
         self.received: dict[str, list[int]] = defaultdict(list)
         self.is_subscribed = self.is_publishing = False
         self._fleet, self._options, self._random = fleet, options, random.Random(name)
@@ -53,6 +55,9 @@ class Device:
     def filters(self) -> tuple[str, ...]:
         return (self._topic,)
 
+    def note(self, event: str) -> None:
+        self.history.append(f"{time.strftime('%X', time.gmtime())} {event}")
+
     async def run(self) -> None:
         fleet, will = self._fleet, Will(f"wills/{self.name}", b"0", qos=2)
         while self.returns:
@@ -62,9 +67,11 @@ class Device:
                 address, options = fleet.addresses[broker], self._options
                 async with connected(address, self.name, will=will, **options) as raw:
                     self.broker = broker
+                    self.note(f"connected to {broker}")
                     await self._serve(raw)
             except (OSError, TimeoutError) as error:
                 problem = error
+                self.note(f"{broker}: {error!r}")
             if self.broker:
                 fleet.disconnections += 1
                 if broker not in fleet.stopped:
@@ -106,6 +113,8 @@ class Device:
             one = raw.messages.popleft()
             if one.qos == 1 or one.packet_id not in self._unreleased:
                 self.received[one.topic].append(int(one.payload))
+                if one.topic.startswith("wills/"):
+                    self.note(one.topic)
             if one.qos == 2:
                 self._unreleased.add(one.packet_id)
             raw.send(Event.PUBACK if one.qos == 1 else Event.PUBREC, one.packet_id)
@@ -201,6 +210,9 @@ async def test_no_message_is_lost_and_only_lost_devices_have_their_wills_publish
             task.cancel()
         await asyncio.wait(tasks)
 
+    for one in staying:
+        if times := [x for x in collector.history if x.endswith(f"wills/{one.name}")]:
+            print(f"unexpected: {times} after {one.history}")
     assert not fleet.needless_ends
     assert wills() == {f"wills/{one.name}": [0] for one in lost}
     for number, one in enumerate(devices):
