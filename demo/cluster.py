@@ -164,7 +164,8 @@ class ProcessCluster:
 
     def _launch(self, name: str, command: Sequence[str]) -> None:
         log = self.directory / f"{name}.log"
-        log.write_bytes(b"")
+        if log.exists():
+            log.replace(self.directory / f"{name}.log.previous")
         self._commands[name] = list(command)
         with deferred_interrupts():
             child = start(name, command, log, self.environment)
