@@ -18,7 +18,8 @@ from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected
 from tests.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+# All devices share this process. If it pauses while some reconnect, their wills become due.
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(900)]
 
 DEVICES = 1_000
 LOST_DEVICES = 10
