@@ -405,12 +405,16 @@ class LedgerChain:
         writer = self.writer
         if writer is None or self.state is not ChainState.WRITING:
             return
-        metadata = writer.metadata
-        if metadata.ensemble_size < min(
-            metadata.wanted_ensemble_size, self._ledgers.writable_bookies
-        ):
-            self._roll_wanted = True  # the next ledger gets the copies that this one lacks
+        if self._can_use_more_bookies(writer):
+            self._roll_wanted = True
             self._kick()
+
+    def _can_use_more_bookies(self, writer: LedgerWriterHandle) -> bool:
+        """Return whether the ledger has too few bookies, and the next one would get more."""
+        metadata = writer.metadata
+        return metadata.ensemble_size < min(
+            metadata.wanted_ensemble_size, self._ledgers.writable_bookies
+        )
 
     # -- the task that opens and closes ledgers ------------------------------------------------
 
@@ -553,7 +557,8 @@ class LedgerChain:
         self._opened_s = self._ledgers.clock.monotonic_s()
         writer.on_stopped = self._writer_stopped
         writer.on_stuck = self._writer_stuck
-        self._roll_wanted |= writer.metadata.close_requested
+        # Both can have changed while the ledger was being created and listed.
+        self._roll_wanted |= writer.metadata.close_requested or self._can_use_more_bookies(writer)
         self._move(ChainState.WRITING)
         if writer.error is not None:
             # Repair recovered the ledger before `on_stopped` was set.

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from ledger.chain import LedgerChain
-from ledger.driver import ReadHandle
+from ledger.driver import LedgerStore, ReadHandle
 from ledger.managed_log import LogPolicy
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -264,6 +264,31 @@ async def test_a_ledger_smaller_than_wanted_is_rolled_when_bookies_come() -> Non
         await until(lambda: len(log.record.ledgers) == 2)
         record, _ = await made.ledgers.get(log.record.ledgers[-1].ledger_id)
         assert record.ensemble_size == 3
+
+
+@pytest.mark.parametrize("first_write", ["message", "snapshot"])
+async def test_a_bookie_that_comes_while_a_ledger_is_opened_causes_a_rollover(
+    monkeypatch: pytest.MonkeyPatch, first_write: str
+) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.unregister("k3")
+        await made.create_topic()
+        log, fenced = await made.open_log()
+        create, writers = LedgerStore.create, []
+
+        async def create_then_register(*arguments):
+            writers.append(await create(*arguments))
+            if len(writers) == 1:
+                await made.register("k3")
+            return writers[-1]
+
+        monkeypatch.setattr(LedgerStore, "create", create_then_register)
+        await (append(log, b"a") if first_write == "message" else log.state.compact([b"a"]))
+
+        await until(lambda: writers[0].metadata.state is LedgerState.CLOSED)
+        await append(log, b"b")
+        assert [one.metadata.write_quorum for one in writers] == [2, 3]
+        assert (writers[0].metadata.last_entry, fenced) == (0, [])
 
 
 async def test_trimming_writes_the_list_and_deletes_ledgers() -> None:
