@@ -88,7 +88,12 @@ def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
         return False
     last = metadata.fragments[-1]
     all_writable = all(map(roster.is_writable, last.ensemble))
-    return (last.under_replicated and all_writable) or bool(_replacements(metadata, last, roster))
+    too_few_bookies = metadata.write_quorum < metadata.wanted_write_quorum
+    return (
+        (last.under_replicated and all_writable)
+        or (too_few_bookies and bool(_spares(metadata, last.ensemble, roster, 1)))
+        or bool(_replacements(metadata, last, roster))
+    )
 
 
 def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:

@@ -109,8 +109,7 @@ class RepairWatch:
             if not bookie.storage or bookie.storage.states.node_state.in_limbo:
                 yield f"{name} is down or in limbo"
         for ledger_id, ledger in self._world.audit.ledgers.items():
-            narrow = ledger.write_quorum < ledger.wanted_write_quorum
-            if narrow and ledger.state is LedgerState.CLOSED:
+            if ledger.write_quorum < ledger.wanted_write_quorum:
                 yield f"ledger {ledger_id} has {ledger.write_quorum} copies"
             if self.leaving in ledger.bookies or any(f.under_replicated for f in ledger.fragments):
                 yield f"ledger {ledger_id} has {ledger.fragments}"

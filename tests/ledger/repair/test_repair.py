@@ -115,6 +115,24 @@ async def test_a_ledger_written_with_too_few_bookies_gets_its_third_copy(world, 
     assert sorted(entries_on(world, "c", ledger)) == ALL
 
 
+async def test_an_abandoned_ledger_with_too_few_bookies_is_closed_once_there_is_a_spare(
+    world, parts
+):
+    await world.unregister("c")
+    await world.unregister("d")
+    ledger = await written(world, close=False)
+    assert await parts.repairer.repair(ledger.ledger_id) == ledger
+
+    await world.register("c")
+    with pytest.raises(RepairIncomplete, match="owner"):
+        await parts.repairer.repair(ledger.ledger_id)
+    await parts.clock.sleep(62)
+    repaired = await parts.repairer.repair(ledger.ledger_id)
+
+    assert (repaired.last_entry, repaired.write_quorum) == (9, 3)
+    assert sorted(entries_on(world, "c", ledger)) == ALL
+
+
 async def test_a_live_owner_rolls_its_ledger_and_is_not_fenced(world, parts):
     await world.create_topic()
     log, fenced = await world.open_log()
