@@ -17,9 +17,7 @@ if TYPE_CHECKING:
 
 async def check_all_copies(world: World) -> list[str]:
     """Check I3 and I8 on all bookies, allowing for injected corruption."""
-    # Restored metadata name ledgers that were deleted since, which nothing can bring back.
-    if world.config.repair and not world.injector.counts["set_back_metadata"]:
-        await world.repair.finished()
+    await world.repair.finished()
     violations: list[str] = []
     ledgers = list(world.audit.ledgers.values())
     copies: dict[tuple[str, int], set[int]] = {}

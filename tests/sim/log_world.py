@@ -167,6 +167,7 @@ class LogWorld(World):
         )
 
     async def check(self) -> None:
+        await self.repair.until_open_ledgers_have_enough_bookies()  # the auditor closes them
         auditor = Auditor(self)
         confirmed = self.state_confirmed()
         auditor.start()

@@ -858,6 +858,13 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "open_ledger_keeps_too_few_bookies",
+        "R18: neither its writer nor repair closes a ledger that was created with too few bookies",
+        ("ledger/repair/plan.py", "or (too_few_bookies and ", "or (False and "),
+        ("ledger/chain.py", " or self._can_use_more_bookies(writer)", ""),
+        workload="log",
+    ),
+    _mutant(
         "decommission_does_not_wait",
         "R18: a decommission ends while closed ledgers still name the bookie",
         (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from ledger.wire import ReadRequest
@@ -95,8 +95,23 @@ class RepairWatch:
 
     async def finished(self) -> None:
         """Wait until repair has restored every copy, or record a violation."""
+        await self._until_none(self._left)
+
+    async def until_open_ledgers_have_enough_bookies(self) -> None:
+        await self._until_none(
+            lambda: (
+                f"the open ledger {one.ledger_id} has {one.write_quorum} copies"
+                for one in self._world.audit.ledgers.values()
+                if one.state is LedgerState.OPEN and one.write_quorum < one.wanted_write_quorum
+            )
+        )
+
+    async def _until_none(self, problems: Callable[[], Iterator[str]]) -> None:
+        # Restored metadata name ledgers that were deleted since, which nothing can bring back.
+        if not self._world.config.repair or self._world.injector.counts["set_back_metadata"]:
+            return
         deadline_s = self._world.loop.time() + FINISH_S
-        while left := next(self._left(), None):
+        while left := next(problems(), None):
             if self._world.loop.time() > deadline_s:
                 self._fail(f"R18 after {FINISH_S:g} s without faults: {left}")
                 return
