@@ -22,6 +22,7 @@ Adds and reads:
 - ``indexer``: writes to the index in batches
 - ``catch_up``: repairs the index after a failed write
 - ``entry_reader``: reads entries from the cache and the log files
+- ``stored_bodies``: looks up the entry that a repeated add is compared with
 
 Startup:
 

@@ -91,13 +91,18 @@ class LogRecord:
         if self.count == 1:
             yield StoredEntry(self.entry_id, confirmed, body, self.digest)
             return
-        if self.digest != entry_digest(ledger_id, self.entry_id, confirmed, body, self.count):
-            raise CorruptRecord(f"the group of entry {first} is damaged in memory")
-        offsets = entry_offsets(body, self.count)[first - self.entry_id :]
+        offsets = self.group_offsets()[first - self.entry_id :]
         for number, (start, end) in enumerate(pairwise(offsets), first):
             entry_id, entry = EntryId(number), body[start:end]
             digest = entry_digest(ledger_id, entry_id, confirmed, entry)
             yield StoredEntry(entry_id, confirmed, entry, digest)
+
+    def group_offsets(self) -> list[int]:
+        """Verify a group, and return its `entry_offsets`. Raises CorruptRecord."""
+        ids = self.ledger_id, self.entry_id, self.last_add_confirmed
+        if self.digest != entry_digest(*ids, self.body, self.count):
+            raise CorruptRecord(f"the group of entry {self.entry_id} is damaged in memory")
+        return entry_offsets(self.body, self.count)
 
     def settle(self, status: Status) -> None:
         """Call each waiting callback once with the outcome."""

@@ -42,6 +42,7 @@ from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
 from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
+from bookie.stored_bodies import StoredBodies
 from bookie.yielding import with_yields
 from ledger.wire import (
     AddRequest,
@@ -102,6 +103,7 @@ class BookieStorage:
         )
         self.states = StoredStates(self._table, index, self.pending, clock, self.counters)
         self.reader = EntryReader(self._table, index, self.files, self._limits, self.counters)
+        self._bodies = StoredBodies(self.files)
         self.outcome = ReplayOutcome()
 
     # starting and stopping
@@ -259,17 +261,17 @@ class BookieStorage:
         """
         recent = ledger.recent.get(request.entry_id)
         if recent is not None:
-            known = recent
+            known = self._bodies.get(recent, request.entry_id)
         else:
             found = self.index.locate(ledger.ledger_id, request.entry_id, 1, 0)
             if not found:
                 return _NEW
             try:
-                known = LogRecord.copy_of(*next(self.files.read(found)))
+                known = self._bodies.get(found[0], request.entry_id)
             except CorruptRecord as error:
                 _log.warning("replacing a damaged entry: %s", error)
                 return _NEW
-        if next(known.entries(request.entry_id)).body != body:
+        if known != body:
             _log.error(
                 "ledger %d: entry %d exists with different content",
                 ledger.ledger_id,

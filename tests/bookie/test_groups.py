@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +13,7 @@ from bookie.compaction import Compactor
 from bookie.ledger_state import NodeState
 from bookie.log_files import file_name
 from bookie.record import RECORD_HEADER_BYTES, RecordKind, encode_record_header
+from ledger import wire
 from ledger.wire import AddRequest, Status
 from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 
@@ -111,6 +113,36 @@ async def test_repeated_entries_are_compared_in_either_form() -> None:
 
         assert await it.add(group(2, 4)) is Status.OK
         assert await all_bodies(it, 9) == [*map(body, range(6))]
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+async def test_repeated_entries_do_not_each_verify_their_whole_group(is_cached, monkeypatch):
+    async with harness() as it:
+        await add_groups(it, 200, 200)
+        if not is_cached:
+            it.storage.indexer.evict(0)
+        adds = [request(entry, body(entry), recovery=True) for entry in range(400)]
+        crc32c = Mock(wraps=wire.crc32c)
+        monkeypatch.setattr(wire, "crc32c", crc32c)
+
+        assert set(await asyncio.gather(*map(it.add_nowait, adds))) == {Status.OK}
+
+        verified_bytes = sum(len(call.args[0]) for call in crc32c.call_args_list)
+        assert verified_bytes < 100 * len(adds)
+
+
+async def test_an_entry_that_is_damaged_between_two_repeats_is_replaced() -> None:
+    async with harness() as it:
+        await add_groups(it, 5)
+        it.storage.indexer.evict(0)
+        assert await it.add(request(4, body(4), recovery=True)) is Status.OK
+        await asyncio.sleep(0)
+        [place] = records(it)
+        it.disk.rot(file_name(place.file_id), place.offset + RECORD_HEADER_BYTES + 3)
+
+        assert await it.add(request(4, body(4), recovery=True)) is Status.OK
+
+        assert await it.bodies(4, 1) == [body(4)]
 
 
 async def test_a_fenced_or_damaged_group_is_refused_whole() -> None:

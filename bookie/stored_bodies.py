@@ -1,0 +1,52 @@
+"""Looks up the stored body of an entry that is added again, so that the two can be compared."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+from bookie.log_files import LogFiles
+from bookie.log_record import LogRecord
+from bookie.record import Location
+from magnetar.errors import CorruptRecord
+from magnetar.ids import EntryId
+
+
+class _Verified(NamedTuple):
+    source: LogRecord | Location
+    record: LogRecord
+    offsets: list[int]
+
+
+class StoredBodies:
+    """Reads and verifies a group once for consecutive adds, which recovery and repair send singly.
+
+    The group is kept for one turn of the event loop, so that a later add finds later damage.
+    """
+
+    def __init__(self, files: LogFiles) -> None:
+        self._files = files
+        self._last: _Verified | None = None
+
+    def get(self, source: LogRecord | Location, entry_id: EntryId) -> bytes:
+        """Return an entry's body from its record in memory or on disk. Raises CorruptRecord."""
+        last = self._last
+        _, record, offsets = last if last and last.source == source else self._verify(source)
+        if entry_id not in record.entry_ids:
+            raise CorruptRecord(f"the index points to the wrong record for entry {entry_id}")
+        index = entry_id - record.entry_id
+        return record.body[offsets[index] : offsets[index + 1]]
+
+    def _verify(self, source: LogRecord | Location) -> _Verified:
+        if isinstance(source, LogRecord):
+            record = source
+        else:
+            record = LogRecord.copy_of(*next(self._files.read([source])))
+        if record.count == 1:
+            return _Verified(source, record, [0, len(record.body)])
+        self._last = _Verified(source, record, record.group_offsets())
+        asyncio.get_running_loop().call_soon(self._forget)
+        return self._last
+
+    def _forget(self) -> None:
+        self._last = None
