@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterable, Callable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from typing import Final
 
 from ledger.bookie_client import BookieClient
@@ -127,6 +127,9 @@ class ReadHandle:
                 f" {self.last_entry}"
             )
         return EntryUnknown(f"entry {entry_id} of ledger {self.ledger_id} is not confirmed")
+
+
+BeforeRetry = Callable[[], Awaitable[None]]
 
 
 class LedgerStore:
@@ -372,12 +375,17 @@ class LedgerStore:
             )
         return EntryId(confirmed)
 
-    async def recover(self, ledger_id: LedgerId) -> ReadHandle:
+    async def recover(
+        self, ledger_id: LedgerId, before_retry: BeforeRetry | None = None
+    ) -> ReadHandle:
         """Fence the ledger, find its last entry, and close the ledger (R8-R14).
 
         Fencing stops the ledger's writer, so only a new owner may call this method. Raises
         RecoveryAborted if the last entry cannot be determined. Also raises LedgerNotFound and
         SessionExpired.
+
+        Each attempt aborts any concurrent recovery, so `before_retry` should raise if the caller is
+        no longer the owner.
         """
         for attempt in range(1, self.limits.recovery_attempts + 1):
             run = RecoveryAttempt(
@@ -391,6 +399,8 @@ class LedgerStore:
                     raise
                 pause_s = self.limits.recovery_retry_s * attempt * (1 + self._random.random())
                 await self.clock.sleep(pause_s)
+                if before_retry is not None:
+                    await before_retry()
             else:
                 return ReadHandle(
                     self._records, self.range_reader, metadata, version, metadata.last_entry

@@ -153,9 +153,9 @@ class ManagedLog(LogPositions):
             topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take, warm.grant
         )
         recovered, state_records, schedule_readers = await asyncio.gather(
-            _recover(owned.record, ledgers),
-            StateLog.recover(owned.record.state_ledgers, ledgers, warm.state),
-            ScheduleLog.recover(owned.record.schedule_ledgers, ledgers),
+            _recover(owned, ledgers),
+            StateLog.recover(owned.record.state_ledgers, ledgers, warm.state, owned.check_owner),
+            ScheduleLog.recover(owned.record.schedule_ledgers, ledgers, owned.check_owner),
         )
         for ledger_id, (entries, _) in [*recovered.items()]:
             if (moved := await longer_object(ledgers, offloading, ledger_id, entries)) is not None:
@@ -612,16 +612,16 @@ class ManagedLog(LogPositions):
         return await reader.read(first, max_entries, max_bytes)
 
 
-async def _recover(record: TopicRecord, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
+async def _recover(owned: OwnedTopic, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
     """Recover the ledgers that the topic record still lists as open.
 
     Return the entry count and size of each ledger. Normally only one ledger is listed as open.
     There can be more if an owner closed a ledger but failed before updating the record.
     """
     sizes: dict[LedgerId, tuple[int, int]] = {}
-    for info in record.ledgers:
+    for info in owned.record.ledgers:
         if info.entries == UNKNOWN_ENTRIES:
-            reader = await ledgers.recover(info.ledger_id)
+            reader = await ledgers.recover(info.ledger_id, owned.check_owner)
             sizes[info.ledger_id] = (reader.last_entry + 1, reader.metadata.length_bytes)
     return sizes
 

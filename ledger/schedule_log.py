@@ -13,7 +13,7 @@ from typing import Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
+from ledger.driver import BeforeRetry, LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.log_entry import LogEntry
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -59,10 +59,15 @@ class ScheduleLog:
 
     @classmethod
     async def recover(
-        cls, schedule_ledgers: Sequence[LedgerId], ledgers: LedgerStore
+        cls,
+        schedule_ledgers: Sequence[LedgerId],
+        ledgers: LedgerStore,
+        before_retry: BeforeRetry | None = None,
     ) -> list[ReadHandle]:
         """Recover the ledgers and return a reader for each. Raises RecoveryAborted."""
-        return await asyncio.gather(*(ledgers.recover(one) for one in schedule_ledgers))
+        return await asyncio.gather(
+            *(ledgers.recover(one, before_retry) for one in schedule_ledgers)
+        )
 
     @property
     def ledger_ids(self) -> tuple[LedgerId, ...]:

@@ -16,7 +16,7 @@ from typing import Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
+from ledger.driver import BeforeRetry, LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.quorum import Quorums
 from ledger.topic_record import OwnedTopic
 from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced
@@ -65,14 +65,20 @@ class StateLog:
 
     @classmethod
     async def recover(
-        cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore, read: ReadAhead
+        cls,
+        state_ledgers: Sequence[LedgerId],
+        ledgers: LedgerStore,
+        read: ReadAhead,
+        before_retry: BeforeRetry | None = None,
     ) -> list[bytes]:
         """Recover a topic's state ledgers, and return their records.
 
         `read` holds the records that `read_ahead` has already fetched, which are not read again.
         Raises RecoveryAborted or EntryUnknown.
         """
-        readers = await asyncio.gather(*(ledgers.recover(one) for one in state_ledgers))
+        readers = await asyncio.gather(
+            *(ledgers.recover(one, before_retry) for one in state_ledgers)
+        )
         for reader in readers:
             await _read_remaining(reader, read)
         return [record for ledger_id in state_ledgers for record in read[ledger_id]]

@@ -148,6 +148,17 @@ class OwnedTopic:
         if self._fenced is None:
             self._fenced = LedgerFenced(f"this broker no longer owns {self.record.name}: {reason}")
 
+    async def check_owner(self) -> None:
+        """Read the topic record, and raise LedgerFenced if it has a later owner."""
+        try:
+            record, _ = await self._topics.get(self.record.name)
+        except ConnectionLoss:
+            return  # the next update will show
+        if record.owner is not None and record.owner.epoch > self.owner.epoch:
+            self.fence(f"it was taken by {record.owner.broker_id}")
+        if self._fenced is not None:
+            raise self._fenced
+
     async def may_reference(self, ledger_id: LedgerId) -> bool:
         """Read the topic record, and return whether it lists the ledger. Return True if unsure."""
         try:

@@ -10,6 +10,7 @@ import pytest
 
 from ledger.chain import LedgerChain
 from ledger.driver import LedgerStore, ReadHandle
+from ledger.ledger_record import LedgerRecords
 from ledger.managed_log import LogPolicy
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -90,6 +91,38 @@ async def test_a_position_past_its_ledger_reads_the_next() -> None:
         await append(log, b"b")
         assert [entry.body for entry in await log.read(beyond, 1, 100)] == [b"b"]
         assert log.position_after(last) == log.last_confirmed
+
+
+@pytest.mark.parametrize("kind", ["messages", "state", "schedule"])
+async def test_a_broker_that_lost_the_topic_does_not_retry_its_recovery(kind, monkeypatch) -> None:
+    closings: list[asyncio.Event] = []
+    write = LedgerRecords.write
+
+    async def close_when_told(records, metadata, version):
+        if metadata.state is LedgerState.CLOSED:
+            closings.append(told := asyncio.Event())
+            await told.wait()
+        return await write(records, metadata, version)
+
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        first, _ = await made.open_log("b1")
+        await append(first if kind == "messages" else getattr(first, kind), b"entry")
+        monkeypatch.setattr(LedgerRecords, "write", close_when_told)
+        second = asyncio.create_task(made.open_log("b2"))
+        await until(lambda: len(closings) == 1)
+        third = asyncio.create_task(made.open_log("b3"))
+        await until(lambda: len(closings) == 2)
+
+        closings[0].set()
+        await until(lambda: second.done() or len(closings) > 2)
+
+        assert len(closings) == 2
+        with pytest.raises(LedgerFenced, match="b3"):
+            await second
+        closings[1].set()
+        await until(third.done)
+        assert third.result()[0].owner.epoch == 3
 
 
 async def test_a_new_owner_continues_and_the_old_one_is_fenced() -> None:
