@@ -12,11 +12,12 @@ from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
-from magnetar.errors import ConnectionFailed, NotSupported, ResourceInUse
+from magnetar.errors import ConnectionFailed, NotSupported
 from magnetar.runtime.network import Address
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
+from tests.compatibility.draining import serve_at
 from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
@@ -46,8 +47,7 @@ async def test_sessions_and_retained_messages_move_between_the_releases(brokers)
         for round_, (owner, other) in enumerate([("new", "broker-1"), ("broker-1", "new")] * 2):
             at, elsewhere = (old, new) if round_ < 2 else (new, old)
             payload = b"%d" % round_
-            await client.admin.brokers.resume(owner)
-            await client.admin.brokers.drain(other)
+            await serve_at(client.admin, owner, other)
             async with (
                 connected(at, "device", will=Will("wills", payload), **PERSISTENT) as device,
                 connected(elsewhere) as other_device,
@@ -77,16 +77,6 @@ async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(bro
     async with Client(f"magnetar://{address}") as client:
         admin = client.admin
 
-        async def serve_at(owner: str, other: str) -> None:
-            async def is_drained() -> bool:
-                with suppress(ResourceInUse):  # until it knows that the owner has resumed
-                    await admin.brokers.drain(other)
-                    return True
-                return False
-
-            await admin.brokers.resume(owner)
-            await eventually(is_drained)
-
         async def devices():
             return [(x.client_id, x.backlog_messages) for x in (await admin.devices.list()).devices]
 
@@ -101,11 +91,11 @@ async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(bro
         async def has_group() -> bool:
             return bool((await admin.topics.stats("mqtt")).groups)
 
-        await serve_at("new", "broker-1")
+        await serve_at(admin, "new", "broker-1")
         await (await client.create_producer("mqtt")).close()
         await admin.topics.unload("mqtt")  # its `hold_kinds` has no sessions
 
-        await serve_at("broker-1", "new")
+        await serve_at(admin, "broker-1", "new")
         async with connected(old, "device", **PERSISTENT) as device:
             await device.subscribe("a")
             await device.disconnect()
@@ -128,13 +118,13 @@ async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(bro
         await eventually(owner_of_topic, "broker-1")
         await admin.topics.unload("mqtt")
 
-        await serve_at("new", "broker-1")
+        await serve_at(admin, "new", "broker-1")
         await eventually(devices, [("device", 3)])
         await eventually(lags, [("g", 2)])
         assert not (await admin.topics.get("mqtt")).owner
 
         await admin.topics.stats("mqtt")
         await admin.topics.unload("mqtt")  # with `totals` now
-        await serve_at("broker-1", "new")
+        await serve_at(admin, "broker-1", "new")
         async with connected(old, "device", **PERSISTENT) as device:
             assert await device.payloads(3) == [b"1", b"2", b"3"]

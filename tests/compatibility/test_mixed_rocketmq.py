@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar import Client
-from magnetar.errors import ResourceInUse
 from magnetar.runtime.network import Address
-from tests.broker.protocols.rocketmq.raw import WAIT_S, Refused, bodies, connected
+from tests.broker.protocols.rocketmq.raw import Refused, bodies, connected
+from tests.compatibility.draining import serve_at
 from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
@@ -35,16 +33,6 @@ def brokers(tmp_path):
             stop([child])
 
 
-async def drain(sdk: Client, broker: str) -> None:
-    """Drain a broker, once it has noticed that the other one was resumed."""
-    async with asyncio.timeout(WAIT_S):
-        while True:
-            try:
-                return await sdk.admin.brokers.drain(broker)
-            except ResourceInUse:
-                await asyncio.sleep(0.05)
-
-
 async def test_a_group_works_as_before_at_either_owner(brokers):
     url, old_address, new_address = brokers
     async with Client(url) as sdk, connected(old_address) as old, connected(new_address) as new:
@@ -52,8 +40,7 @@ async def test_a_group_works_as_before_at_either_owner(brokers):
         await new.receive("t", "first")
         await sdk.admin.policies.set(policies, namespace="public/default")
         for owner, other in [("new", "broker-1"), ("broker-1", "new")]:
-            await sdk.admin.brokers.resume(owner)
-            await drain(sdk, other)
+            await serve_at(sdk.admin, owner, other)
             for body in (b"a", b"b"):
                 await new.send("t", body, message_group="k")
             assert (await sdk.admin.topics.stats("t")).owner == owner

@@ -158,7 +158,7 @@ class Balancer:
         While draining, the call waits briefly for the topics to move away. Callers can therefore
         poll in a loop without sleeping.
         """
-        if draining and not self._has_successor():
+        if draining and not await self._wait_for_successor():
             raise ResourceInUse(
                 f"cannot drain: no other broker can take the topics of {self._broker_id}; first"
                 " start another broker, or upgrade or resume an existing one"
@@ -192,6 +192,14 @@ class Balancer:
     def _has_successor(self) -> bool:
         targets = hand_off_targets(self._directory.all())
         return any(one.broker_id != self._broker_id for one in targets)
+
+    async def _wait_for_successor(self) -> bool:
+        """Return whether there is one. The cached list may lack a broker that has just resumed."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.call_timeout_s / 4):
+                while not self._has_successor():
+                    await self._clock.sleep(POLL_INTERVAL_S)
+        return self._has_successor()
 
     async def _evict_forever(self) -> None:
         while True:

@@ -30,6 +30,27 @@ async def acquainted(*nodes: BrokerNode) -> None:
     )
 
 
+async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkeypatch) -> None:
+    async with (
+        machine() as made,
+        made.broker("b1", limits=LONG_TIMEOUTS) as first,
+        made.broker("b2") as second,
+    ):
+        await acquainted(first, second)
+        directory = first.broker.directory
+        await second.broker.balancer.drain(True)
+        await until(lambda: directory.get("b2").draining)
+        stale = directory.all()
+        with monkeypatch.context() as patch:
+            patch.setattr(directory, "all", lambda: stale)
+            await second.broker.balancer.drain(False)
+            draining = asyncio.create_task(first.broker.balancer.drain(True))
+            await asyncio.sleep(0)
+
+        assert await draining == 0
+        await until(lambda: directory.get("b1").draining)
+
+
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
     async with (
         machine() as made,

@@ -1,0 +1,22 @@
+"""Chooses the owner of all topics in a cluster of two brokers."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from magnetar.admin.admin import Admin
+from magnetar.errors import ResourceInUse
+from tests.broker.peers.sites import eventually
+
+
+async def serve_at(admin: Admin, owner: str, other: str) -> None:
+    """Resume `owner` and drain `other`, which 0.3 refuses until it has noticed the first step."""
+
+    async def is_drained() -> bool:
+        with suppress(ResourceInUse):
+            await admin.brokers.drain(other)
+            return True
+        return False
+
+    await admin.brokers.resume(owner)
+    await eventually(is_drained)
