@@ -785,7 +785,8 @@ class Connections:
         known = self._channels.known(address)
         if known is not None:
             return known
-        return await self._connecting.join(address, partial(self._connect, address))
+        first = await self._connecting.join(address, partial(self._connect, address))
+        return self._channels.known(address) or first  # other waiters may have filled it
 
     async def _connect(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.open(address)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from magnetar import Client
+from magnetar.links.channels import Channels
 from magnetar.wire.options import SERVER_OPTIONS
 from tests.client.memory_broker import MemoryBroker, MemoryCluster
 
@@ -44,3 +45,17 @@ async def test_one_client_takes_as_many_connections_as_it_needs(strict: MemoryCl
         assert strict.brokers[0].streams_opened == opened
 
     assert sum(len(strict.topic(f"t{number}").payloads()) for number in range(5)) == 2 * PARTS
+
+
+async def test_calls_that_wait_for_the_first_connection_do_not_all_use_it(strict, monkeypatch):
+    counts, ended = [], Channels._ended
+
+    def count_and_end(channels, channel):
+        counts.append(channels._calls[channel])
+        ended(channels, channel)
+
+    monkeypatch.setattr(Channels, "_ended", count_and_end)
+    async with Client(strict.url) as client:
+        await asyncio.gather(*(client.create_producer("t") for _ in range(PARTS)))
+
+    assert max(counts) <= STREAMS_A_CONNECTION
