@@ -15,14 +15,13 @@ from magnetar.admin.admin import Admin
 from tests.chaos.faults.firewall import hosts, rules
 from tests.chaos.faults.signals import killed
 from tests.chaos.site import Site
-from tests.chaos.waiting import LIMIT_S, require, until
+from tests.chaos.waiting import LIMIT_S, require
 from tests.chaos.workload.history import Kind, payload_of
 from tests.chaos.workload.replication import REPLICATED, is_replicated
 from tests.chaos.workload.roaming_group import RoamingGroup
 
 OUTAGE_S: Final = 30.0
 LONG_OUTAGE_S: Final = 600.0
-CATCH_UP_POLL_S: Final = 2.0
 MESSAGES: Final = 200
 
 
@@ -54,7 +53,7 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
                     await peer.workload.progress()
                 await peer.observe("the lag shows the outage", partial(_lags, outage_s))
             await _flap(site, peer)
-            await _catch_up(site, peer)
+            await _catch_up(peer)
             await group.until_read_all_of(site, peer)
             await group.until_all_received()
             require(group.repeats <= read - MESSAGES, f"{group.repeats} of {read} were repeated")
@@ -80,29 +79,17 @@ async def _flap(site: Site, peer: Site) -> None:
         await asyncio.sleep(site.random.uniform(0.5, 3))
 
 
-async def _catch_up(site: Site, peer: Site) -> None:
-    """Wait as long as the site lacks ever fewer messages, since new ones are stored behind them.
+async def _catch_up(peer: Site) -> None:
+    """Wait as long as the peer's backlog shrinks, since new messages are stored behind it."""
 
-    The peer's statistics cannot tell: a new link confirms nothing until all that the last one
-    delivered is stored.
-    """
-
-    def messages(at: Site, kind: Kind) -> set[tuple[str, str]]:
-        events = (one for one in at.workload.history.events() if one.kind is kind)
-        return {(one.topic, one.message) for one in events if one.topic in REPLICATED}
-
-    def below(before: float) -> list[int]:
-        left = len(messages(peer, Kind.CONFIRMED) - messages(site, Kind.RECEIVED))
+    async def below(before: float, admin: Admin) -> list[int]:
+        stats = [await admin.topics.stats(topic) for topic in REPLICATED]
+        left = sum(link.backlog_messages for one in stats for link in one.replication)
         return [left] if left < before else []
 
     left = math.inf
     while left > MESSAGES:
-        await asyncio.sleep(CATCH_UP_POLL_S)
-        [left] = await until(
-            f"fewer than {left} of the peer's messages are missing",
-            partial(below, left),
-            CATCH_UP_POLL_S,
-        )
+        [left] = await peer.observe("the replication backlog shrinks", partial(below, left))
 
 
 async def _subscribe(client: Client, topic: str) -> Consumer:
