@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 from magnetar.admin.admin import Admin
 from magnetar.errors import ResourceInUse
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.rocketmq.raw import WAIT_S
 
 
 async def serve_at(admin: Admin, owner: str, other: str) -> None:
@@ -19,4 +21,4 @@ async def serve_at(admin: Admin, owner: str, other: str) -> None:
         return False
 
     await admin.brokers.resume(owner)
-    await eventually(is_drained)
+    await asyncio.wait_for(eventually(is_drained), WAIT_S)
