@@ -247,7 +247,7 @@ async def owners(node: Node, namespace: str) -> set[str]:
 
 async def test_a_drained_broker_is_empty_and_leaves_the_hash() -> None:
     async with world() as made:
-        old, new = await pair(made)
+        old, new = await pair(made, call_timeout_s=8)  # a refused drain waits for a quarter of it
         producer = await Publisher.open(old)
         assert len(await owners(old, "public/default")) == 2
 
