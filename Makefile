@@ -65,7 +65,7 @@ test: $(installed) ## Run what every change must pass: style, types, architectur
 	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode zookeeper .cache/axe.js lint
 	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
-test-extended: bytecode zookeeper .cache/axe.js ## Run the further seeds and heavier loads that CI runs after `make test`
+test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
 	@$(python) -m pytest -n 3 -m "extended and not slow"
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones

@@ -18,6 +18,7 @@ def test_present(): pass
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("options", "status"), [([], 0), (["--require-programs"], 1)])
 def test_missing_programs_are_named_at_the_end(tmp_path, monkeypatch, options, status):
     (tmp_path / "test_example.py").write_text(TESTS)

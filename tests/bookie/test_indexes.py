@@ -172,6 +172,7 @@ def test_R16_a_part_that_cannot_be_read_is_no_end(tmp_path: Path) -> None:
     index.close()
 
 
+@pytest.mark.extended
 def test_an_index_whose_compaction_found_damage_closes_without_an_error(tmp_path: Path) -> None:
     """Otherwise a bookie would exit with an error, although its next start rebuilds the index."""
     index = RocksIndex(tmp_path / "index")
@@ -245,6 +246,7 @@ def _descriptors_left(count: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
+@pytest.mark.extended
 async def test_an_index_that_could_not_be_flushed_takes_writes_again(tmp_path: Path) -> None:
     """The library takes none after an error; what it loses by being opened anew is in the log."""
     it = Harness(dataclasses.replace(LIMITS, cache_bytes=0, space_check_interval_s=0.01))

@@ -300,6 +300,7 @@ class DeadLink:
         self.closed = True
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(frames=st.lists(st.binary(max_size=200), min_size=1, max_size=5), proven=st.booleans())
 def test_no_bytes_harm_the_server(frames: list[bytes], proven: bool) -> None:

@@ -56,6 +56,7 @@ async def place() -> AsyncIterator[Place]:
     await made.store.close()
 
 
+@pytest.mark.extended
 async def test_ids_leap_and_newer_ledgers_are_kept_until_an_operator_drops_them(
     place: Place,
 ) -> None:
@@ -83,6 +84,7 @@ async def test_ids_leap_and_newer_ledgers_are_kept_until_an_operator_drops_them(
     assert await status_of(node, newer) is Status.OK
 
 
+@pytest.mark.extended
 async def test_a_disk_of_a_release_without_marks_is_checked_by_its_ledgers(place: Place) -> None:
     backup = await copy_of(place.session)
     node = await place.node()

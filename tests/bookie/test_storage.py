@@ -6,6 +6,8 @@ import asyncio
 import dataclasses
 import tracemalloc
 
+import pytest
+
 from bookie.index import IndexBatch
 from ledger.wire import Status
 from magnetar.errors import StorageError
@@ -201,6 +203,7 @@ async def test_a_memoryview_body_is_copied() -> None:
         assert await it.bodies(0, 1) == [b"before"]
 
 
+@pytest.mark.extended
 async def test_tiny_entries_do_not_make_the_cache_outgrow_its_size() -> None:
     async with harness(dataclasses.replace(LIMITS, cache_bytes=200_000)) as it:
         tracemalloc.start()

@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from types import FrameType
 
+import pytest
+
 from broker.settings import BrokerLimits
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
@@ -51,6 +53,7 @@ def total(calls: Counter[str], *prefixes: str) -> float:
     return sum(number for name, number in calls.items() if name.startswith(prefixes))
 
 
+@pytest.mark.extended
 async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
     cluster = EmbeddedCluster(tmp_path, WITHOUT_MAINTENANCE)
     async with cluster, client_of(cluster) as client:

@@ -75,6 +75,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("ending", [RETURNS, SIGTERM], ids=["returns", "sigterm"])
 def test_it_ends_and_what_it_has_sent_arrives(url: str, ending: str) -> None:
     [sent] = run(SENDING + ending, url)
@@ -86,6 +87,7 @@ def test_it_ends_and_what_it_has_sent_arrives(url: str, ending: str) -> None:
     assert read == int(sent) > 0
 
 
+@pytest.mark.extended
 def test_it_ends_and_what_it_has_acknowledged_does_not_come_again(url: str) -> None:
     with Client(url) as client:
         with client.create_producer("t") as producer:
@@ -97,6 +99,7 @@ def test_it_ends_and_what_it_has_acknowledged_does_not_come_again(url: str) -> N
             assert consumer.receive(5000).data == b"4"
 
 
+@pytest.mark.extended
 def test_a_blocking_program_need_not_close_what_it_has(url: str) -> None:
     with Client(url) as client, client.create_producer("t") as producer:
         producer.send_many([b"1", b"2", b"3"]).result()

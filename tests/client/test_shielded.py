@@ -20,6 +20,7 @@ async def test_the_caller_gets_the_error():
         await shielded(fail(due))
 
 
+@pytest.mark.extended
 async def test_an_error_after_the_caller_was_cancelled_is_not_logged():
     logged, due = [], asyncio.Event()
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: logged.append(context))

@@ -49,6 +49,7 @@ def test_a_made_message_has_what_a_received_one_has():
             make_message(value, properties=properties)
 
 
+@pytest.mark.extended
 def test_the_plugin_imports_almost_nothing():
     program = "import sys, magnetar.testing.plugin; print(*sys.modules)"
 
@@ -75,6 +76,7 @@ def test(magnetar_namespace, earlier):
     assert "2 passed" in run_pytest(tmp_path, MAGNETAR_STANDALONE_ACCESS_CONTROL="nonsense")
 
 
+@pytest.mark.extended
 def test_a_server_that_cannot_start_says_why():
     with pytest.raises(ConnectionFailed, match="No such option"), standalone("--nonsense"):
         pass

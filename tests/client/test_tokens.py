@@ -162,6 +162,7 @@ def test_white_space_around_a_secret_counts_and_is_reported(
     assert "white space" in caplog.text and "sss" not in caplog.text
 
 
+@pytest.mark.extended
 def test_a_published_key_may_be_for_ps256(tmp_path: Path) -> None:
     signs = Key.read(written(tmp_path, "PS256")[0], "PS256")
     fields = jwt.algorithms.RSAAlgorithm.to_jwk(signs.checking, as_dict=True) | {"alg": "PS256"}

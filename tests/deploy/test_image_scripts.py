@@ -32,6 +32,7 @@ def run(folder, *command, **variables):
     )
 
 
+@pytest.mark.extended
 @needs("flock")
 @pytest.mark.parametrize(
     ("container", "in_use", "expected"),

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from string import Template
 
+import pytest
 from typer.main import get_command
 
 from magnetar.cli.app import app
@@ -26,6 +27,7 @@ def options_of(kind, instance):
     return dict(zip(arguments[::2], arguments[1::2], strict=True))
 
 
+@pytest.mark.extended
 def test_instances_share_no_id_port_or_folder():
     servers = [options_of(kind, one) for kind in ("broker", "bookie") for one in ("01", "80", "99")]
 

@@ -115,6 +115,7 @@ async def test_a_client_at_a_wrong_port_gets_an_error_that_names_it(kind: str) -
                     await lost.create_producer("topic")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["bookie", "broker"])
 async def test_a_metadata_session_at_a_wrong_port_fails_in_time(kind: str) -> None:
     async with undisturbed() as made:
@@ -249,6 +250,7 @@ BAD_BATCHES = {
 }
 
 
+@pytest.mark.extended
 async def test_broken_frames_and_batches_end_their_stream_with_a_reason() -> None:
     async with undisturbed() as made, raw(made) as channel:
         for frame in (b"", b"\xff" * 9, b"\x0a\xff\xff\xff\xff\x0f", b"\x12\x02\x00"):

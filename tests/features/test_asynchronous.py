@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar import Consumer, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, eventually
 
@@ -19,6 +21,7 @@ async def _work_slowly(consumer: Consumer, done: list[bytes]) -> None:
         done.append(message.data)
 
 
+@pytest.mark.extended
 async def test_everything_is_durable_long_before_slow_consumers_are_done(
     cluster: FeatureCluster, topic: str
 ) -> None:

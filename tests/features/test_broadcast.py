@@ -23,6 +23,7 @@ async def _take(consumer: Consumer, count: int) -> list[int]:
     return found
 
 
+@pytest.mark.extended
 async def test_each_member_gets_everything_and_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:
@@ -58,6 +59,7 @@ async def test_a_member_needs_a_name(cluster: FeatureCluster, topic: str) -> Non
             await client.subscribe(topic, "caches", consumer_type=ConsumerType.Broadcast)
 
 
+@pytest.mark.extended
 async def test_in_a_cluster_each_message_goes_to_one_member(
     cluster: FeatureCluster, topic: str
 ) -> None:

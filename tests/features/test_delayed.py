@@ -17,6 +17,7 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+@pytest.mark.extended
 async def test_each_comes_once_and_not_before_its_time(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
@@ -38,6 +39,7 @@ async def test_each_comes_once_and_not_before_its_time(cluster: FeatureCluster, 
     assert len(set(scheduled)) == MESSAGES
 
 
+@pytest.mark.extended
 async def test_the_schedule_outlives_its_owner(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)
@@ -102,6 +104,7 @@ async def _fires_unused(cluster: FeatureCluster, topic: str, restarted: bool, pa
     return stored.append_timestamp < used_ms
 
 
+@pytest.mark.extended
 async def test_a_producer_may_mix_them_with_others_while_its_owner_dies(
     cluster: FeatureCluster, topic: str
 ) -> None:

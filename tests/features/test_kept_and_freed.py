@@ -148,6 +148,7 @@ async def test_space_falls_to_the_policy_plus_one_ledger(
     assert left_bytes >= retention_bytes - size.ledger_bytes
 
 
+@pytest.mark.extended
 async def test_what_is_not_consumed_stays(cluster: FeatureCluster, topic: str) -> None:
     policies = {"max_ledger_bytes": SMALL.ledger_bytes, "retention_minutes": 0}
     beside = f"{topic}-beside"

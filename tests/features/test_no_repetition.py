@@ -15,6 +15,7 @@ MESSAGES, SPARE = 2_000, 3
 QUIET_MS = 1_500
 
 
+@pytest.mark.extended
 async def test_individual_acknowledgements_survive_consumer_and_owner(
     cluster: FeatureCluster, topic: str, tmp_path: Path
 ) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar import ConsumerType, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
 
@@ -59,6 +61,7 @@ async def test_pull_takes_at_most_what_it_asks_and_waits_as_long_as_it_says(
     ]
 
 
+@pytest.mark.extended
 async def test_what_was_pulled_and_not_settled_comes_again(
     cluster: FeatureCluster, topic: str
 ) -> None:

@@ -84,6 +84,7 @@ async def consume_all(client: Client, topic: str, messages: int) -> None:
     await consumer.close()
 
 
+@pytest.mark.extended
 async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) -> None:
     async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
         # What no subscription wants may go while the rest is still being published.
@@ -95,6 +96,7 @@ async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) ->
         await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
 
 
+@pytest.mark.extended
 async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
     kept_bytes = MIB
     options = replace(
@@ -155,6 +157,7 @@ async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: P
         await session.close()
 
 
+@pytest.mark.extended
 async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path) -> None:
     async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
         await publish(client, "orders", 4 * MIB)
@@ -166,6 +169,7 @@ async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path
         await until(lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES))
 
 
+@pytest.mark.extended
 async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
     async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
         await publish(client, "orders", 2 * MIB)

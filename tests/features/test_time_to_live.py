@@ -40,6 +40,7 @@ async def test_a_topic_s_messages_expire_and_are_counted(
     assert stats.expired_messages == 100
 
 
+@pytest.mark.extended
 async def test_a_namespace_s_messages_expire(cluster: FeatureCluster, topic: str) -> None:
     namespace = f"public/short-lived-{topic.rpartition('/')[2]}"
     name = f"persistent://{namespace}/t"
@@ -55,6 +56,7 @@ async def test_a_namespace_s_messages_expire(cluster: FeatureCluster, topic: str
             await consumer.receive(QUIET_MS)
 
 
+@pytest.mark.extended
 async def test_a_delayed_message_lives_from_when_it_is_due(
     cluster: FeatureCluster, topic: str
 ) -> None:
@@ -69,6 +71,7 @@ async def test_a_delayed_message_lives_from_when_it_is_due(
     assert received.data == b"later"
 
 
+@pytest.mark.extended
 async def test_each_message_may_have_its_own(cluster: FeatureCluster, topic: str) -> None:
     async with client_of(cluster) as client:
         await client.admin.topics.create(topic)
@@ -90,6 +93,7 @@ async def test_each_message_may_have_its_own(cluster: FeatureCluster, topic: str
     assert received == list(range(0, 100, 2))
 
 
+@pytest.mark.extended
 async def test_what_expired_goes_to_the_dead_letters_where_the_policy_says_so(
     cluster: FeatureCluster, topic: str
 ) -> None:

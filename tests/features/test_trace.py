@@ -20,6 +20,7 @@ async def states(client, topic, message_id) -> dict:
     }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_each_subscription_reports_its_own_state(cluster, topic, partitions):
     async with client_of(cluster) as client:

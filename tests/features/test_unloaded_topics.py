@@ -96,6 +96,7 @@ async def test_the_figures_follow_a_topic_that_is_loaded_consumed_and_created_ag
         await eventually(lambda: metric(cluster, UNATTENDED), 1)
 
 
+@pytest.mark.extended
 async def test_the_backlog_of_a_killed_owners_topic_returns_with_the_next_scan(cluster):
     async with client_of(cluster) as client:
         await leave_backlog(client, 7)

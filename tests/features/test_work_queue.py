@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import pytest
+
 from magnetar import Consumer, ConsumerType, InitialPosition
 from tests.client.waiting import receive_until
 from tests.features.cluster import FeatureCluster, client_of
@@ -25,6 +27,7 @@ async def _work(consumer: Consumer, deliveries: Counter[int], done: Counter[int]
             consumer.acknowledge(message)
 
 
+@pytest.mark.extended
 async def test_four_workers_share_the_work_and_repeat_what_failed(
     cluster: FeatureCluster, topic: str
 ) -> None:

@@ -57,6 +57,7 @@ async def test_a_message_stays_until_its_copy_is_stored_and_is_copied_once(
     assert by_key(numbers(await stored(client, DEAD))) == by_key(range(30))
 
 
+@pytest.mark.extended
 async def test_a_redrive_that_is_repeated_moves_each_message_once(
     server: Server, client: Client, target: None
 ):

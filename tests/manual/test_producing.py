@@ -136,6 +136,7 @@ async def test_namespace_policies_partition_neither_ordered_nor_memory_topics(
         await admin.topics.create(f"{in_memory}2", partitions=2)
 
 
+@pytest.mark.extended
 async def test_publishing_goes_on_without_the_peer_and_each_message_arrives_once():
     async with clusters("east", "west") as (east, west):
         await east.client.admin.topics.create(REPLICATED, partitions=PARTITIONS)

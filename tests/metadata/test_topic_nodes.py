@@ -136,6 +136,7 @@ async def test_lost_responses_are_settled(fault: Fault) -> None:
     assert await topics.list("public", "default") == []
 
 
+@pytest.mark.extended
 async def test_a_write_that_others_deletions_keep_failing_is_unknown_in_the_end() -> None:
     embedded = EmbeddedStore.open(None)
     topics, neighbour = TopicRepository(embedded.open_session()), neighbours(1)[0]

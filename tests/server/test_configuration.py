@@ -223,6 +223,7 @@ def test_a_misspelt_variable_is_refused_and_those_of_others_are_left_alone() -> 
         [*from_environment("broker", {"MAGNETAR_BROKER_TOPCIS": "1"}, ())]
 
 
+@pytest.mark.extended
 def test_no_two_settings_share_a_variable() -> None:
     for process, settings in PROCESSES.items():
         options = typer.main.get_command(app).commands[process].params  # type: ignore[attr-defined]

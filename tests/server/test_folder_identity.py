@@ -75,6 +75,7 @@ async def publish(data) -> tuple[int, int]:
         return sent.ledger_id, (await raw.offset("t", -1)).offset - 1
 
 
+@pytest.mark.extended
 async def test_a_standalone_skips_offsets_only_after_its_folder_was_put_back(tmp_path):
     data, backup = tmp_path / "data", tmp_path / "backup"
     given = [await publish(data)]

@@ -6,6 +6,7 @@ from collections import defaultdict
 from pathlib import Path
 
 import aiohttp
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.broker.peers.sites import eventually
@@ -51,6 +52,7 @@ async def test_a_namespace_sums_its_topics_also_after_one_is_unloaded(tmp_path: 
     assert found["magnetar_bookie_fsync_seconds_sum"][""] > 0
 
 
+@pytest.mark.extended
 async def test_series_are_bounded_and_still_add_up(tmp_path: Path) -> None:
     bounds = {"metrics.topics": 1, "metrics.namespaces": 1, "metrics.subscriptions": 1}
     async with standalone(tmp_path, bounds) as (client, http, _):

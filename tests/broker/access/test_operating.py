@@ -42,6 +42,7 @@ async def command(node: BrokerNode, *arguments: str, given: str = "") -> str:
     return done.stdout
 
 
+@pytest.mark.extended
 async def test_one_token_is_revoked_at_every_broker(made: Machine) -> None:
     leaked = KEY.sign({"sub": "root", "exp": 4_000_000_000})
     async with (

@@ -79,6 +79,7 @@ async def test_signing_keys_are_replaced_while_the_broker_runs(
             await consumer.receive(WAIT_MS)
 
 
+@pytest.mark.extended
 async def test_removing_the_last_key_ends_its_streams(made: Machine, tmp_path: Path) -> None:
     keys = tmp_path / "keys"
     keys.mkdir()
@@ -273,6 +274,7 @@ async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypa
         await provider.identify(first)
 
 
+@pytest.mark.extended
 async def test_passwords_of_a_file(made: Machine, tmp_path: Path) -> None:
     file = tmp_path / "users"
     users(file, "set", "root", given="sésame: open\r\n")

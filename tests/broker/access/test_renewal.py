@@ -322,6 +322,7 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     await (await standby).send(b"2")
 
 
+@pytest.mark.extended
 async def test_a_producer_that_stays_away_loses_its_place(start):
     it = await start(renews=False, limits=BrokerLimits(exclusive_return_s=1))
     leader = await it.app.create_producer(it.topic, access_mode=ProducerAccessMode.Exclusive)

@@ -119,6 +119,7 @@ async def both(monkeypatch):
         yield found
 
 
+@pytest.mark.extended
 async def test_a_replication_role_is_enough_to_replicate_and_fail_over(both) -> None:
     async def waiting() -> str:
         return (await east.admin.clusters.failover(SALES, "west")).waiting

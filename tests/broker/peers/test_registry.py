@@ -113,6 +113,7 @@ async def test_statistics_point_to_a_registration_at_one_site_only():
         await eventually(is_explained)
 
 
+@pytest.mark.extended
 async def test_only_registered_addresses_are_contacted():
     async with sites("east", "west") as (east, west), west.machine.broker("other") as other:
         async with Client(f"magnetar://{other.address}") as client:

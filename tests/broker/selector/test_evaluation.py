@@ -284,6 +284,7 @@ def test_the_tables_of_three_valued_logic(sign: str, table: dict[str, str]) -> N
         assert NAMES[condition_of(parse_expression(text))(FIELDS)] == expected, text
 
 
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(st.text("ab%_", max_size=8), st.text("ab\n", max_size=12))
 def test_like_is_what_it_says(pattern: str, text: str) -> None:

@@ -220,6 +220,7 @@ def conditions(draw: st.DrawFn, depth: int = 4) -> str:
     return joined.join(f"({draw(conditions(depth - 1))})" for _ in range(2))
 
 
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(conditions(), VALUES, VALUES)
 def test_not_negates_what_is_known_and_nothing_else(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from broker.service.doctor.topic_rules import of_topic
 from magnetar import ConsumerType
 from magnetar.admin.topic_values import HoldStats, OffloadStats, SubscriptionStats, TopicStats
@@ -23,6 +25,7 @@ async def metric(world: Tiers, name: str) -> float:
     return float(re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.M)[-1])
 
 
+@pytest.mark.extended
 async def test_an_outage_is_blamed_neither_on_consumers_nor_on_bookies(tmp_path) -> None:
     async with tiers(tmp_path) as world:
         objects, admin = world.objects, world.boss.admin

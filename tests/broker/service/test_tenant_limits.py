@@ -126,6 +126,7 @@ async def test_topics_partitions_and_queues_of_all_namespaces_count(two):
     assert (await two.admin.tenants.usage("shop")).topics == 5
 
 
+@pytest.mark.extended
 async def test_storage_counts_unloaded_topics_and_consuming_frees_it(two):
     near, far = await topic_at(two, "near"), await topic_at(two, "far", "shop/b")
     async with await two.client.create_producer(near) as filling:

@@ -114,6 +114,7 @@ async def test_counts_omit_the_gap_also_after_a_crash(restored):
     assert await restored.admin.topics.truncate("t") == 4
 
 
+@pytest.mark.extended
 async def test_the_ledger_before_the_gap_is_deleted_once_it_is_consumed(restored):
     assert await restored.consume(2) == ["a1", "b1"]
     assert await restored.backlog() == 0

@@ -280,6 +280,7 @@ def test_a_person_confirms_by_the_name(
     assert (done.exception is None) is goes_on, done.exception
 
 
+@pytest.mark.extended
 def test_an_error_is_one_line_and_exit_status_1() -> None:
     done = subprocess.run(
         [
@@ -303,6 +304,7 @@ def test_an_error_is_one_line_and_exit_status_1() -> None:
     assert done.stderr.count("\n") == 1 and "'a b'" in done.stderr
 
 
+@pytest.mark.extended
 def test_other_commands_do_not_load_these() -> None:
     code = (
         "import sys; from magnetar.cli.app import app; from typer.testing import CliRunner;"

@@ -33,6 +33,7 @@ def test_a_file_gives_options_by_their_names_on_the_command_line(tmp_path: Path)
     assert "invalid metadata URL 'nowhere://x'" in done.stderr
 
 
+@pytest.mark.extended
 def test_the_address_of_a_service_in_kubernetes_is_no_port(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
         "PORT": "tcp://10.0.0.1:6650",
@@ -49,6 +50,7 @@ def test_the_address_of_a_service_in_kubernetes_is_no_port(monkeypatch: pytest.M
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.extended
 def test_an_option_that_may_be_repeated_takes_a_single_setting(tmp_path: Path) -> None:
     file = tmp_path / "magnetar.toml"
     file.write_text('[produce]\nmessage = "hi"\nproperty = ["a=b", "c"]\n')
@@ -58,6 +60,7 @@ def test_an_option_that_may_be_repeated_takes_a_single_setting(tmp_path: Path) -
     assert "invalid property 'c'; write KEY=VALUE" in done.stderr
 
 
+@pytest.mark.extended
 def test_a_setting_nobody_knows_is_refused_with_the_known_ones(tmp_path: Path) -> None:
     file = tmp_path / "magnetar.toml"
     file.write_text('[consume]\nsubscripton = "s"\n')
@@ -107,5 +110,6 @@ def test_what_a_command_does_is_shown_whole_in_the_list_of_commands() -> None:
     assert list(cut(typer.main.get_command(app), "magnetar")) == []
 
 
+@pytest.mark.extended
 def test_a_command_is_not_selected_through_the_environment() -> None:
     assert "MAGNETAR__VERSION" not in run("--help").stdout

@@ -110,6 +110,7 @@ def test_the_exit_status_tells_of_each_problem(site, monkeypatch):
     assert "The last complete backup" in site.run("status").stdout
 
 
+@pytest.mark.extended
 def test_list_and_verify_read_the_store_without_a_cluster(site):
     assert "has no backup" in offline("list", site.folder).stderr
     backup_id = json.loads(site.run("--json").stdout)["backup_id"]

@@ -47,6 +47,7 @@ def test_lines_are_taken_from_a_pipe(url: str) -> None:
     assert (done.returncode, done.stdout) == (0, b"hi\nthere\n"), done.stderr
 
 
+@pytest.mark.extended
 def test_nothing_on_the_pipe_is_nothing_to_publish(url: str) -> None:
     done = shell(url, "magnetar produce t")
 
@@ -56,6 +57,7 @@ def test_nothing_on_the_pipe_is_nothing_to_publish(url: str) -> None:
         assert client.admin.topics.list("public/default").topics == ()
 
 
+@pytest.mark.extended
 def test_a_line_that_is_too_long_is_named_by_number(url: str, tmp_path: Path) -> None:
     file = tmp_path / "lines.txt"
     file.write_bytes(b"1\n2\n" + b"3" * (6 << 20) + b"\n4\n")
@@ -89,6 +91,7 @@ def test_only_what_was_read_is_acknowledged(url: str, command: str) -> None:
     assert left.stdout == b"3\n", left.stderr
 
 
+@pytest.mark.extended
 def test_a_message_of_many_lines_that_is_read_in_part_is_not_acknowledged(url: str) -> None:
     long = b"line\n" * 10_000
     with Client(url) as client:
@@ -109,6 +112,7 @@ def test_a_command_ends_with_its_reader_though_nothing_comes(url: str, command: 
     assert (done.returncode, done.stdout, done.stderr) == (0, b"0\n1\n2\n", b"")
 
 
+@pytest.mark.extended
 def test_a_pipe_gets_every_line(url: str) -> None:
     publish(url, "t", 25_000)
 
@@ -121,6 +125,7 @@ def test_a_pipe_gets_every_line(url: str) -> None:
 # Waiting.
 
 
+@pytest.mark.extended
 def test_waiting_for_a_server_is_reported_at_once_with_address_and_reason() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]

@@ -158,6 +158,7 @@ def test_reading_begins_anywhere(shell: Shell, url: str) -> None:
     assert shell.lines("read", "orders", "--at", "latest") == []
 
 
+@pytest.mark.extended
 def test_all_partitions_are_read_or_one(shell: Shell, url: str) -> None:
     shell.lines("admin", "topics", "create", "shop", "--partitions", "3")
     texts = [str(number).encode() for number in range(9)]
@@ -188,6 +189,7 @@ def test_a_topic_that_is_not_there_is_not_made_by_reading(
     assert shell.lines("admin", "topics", "list") == []
 
 
+@pytest.mark.extended
 def test_what_comes_is_followed(shell: Shell, url: str) -> None:
     publish(url, "orders", b"there")
     with subprocess.Popen(

@@ -92,6 +92,7 @@ def test_ordinary_text_of_any_language_is_not_escaped():
     assert escaped("a\u202eb") == r"a\u202eb"
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 def test_a_full_disk_is_one_line_and_acknowledges_nothing(url):
     publish(url, "t", 3)

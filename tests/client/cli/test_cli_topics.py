@@ -77,6 +77,7 @@ async def test_a_key_keeps_the_lines_together(here: Place) -> None:
     assert sorted(one.messages for one in stored.partitions) == [0, 0, 0, 3]
 
 
+@pytest.mark.extended
 async def test_what_is_said_of_lines_goes_with_them(here: Place) -> None:
     await here.create("said", 2)
     await magnetar(
@@ -104,6 +105,7 @@ async def test_what_is_said_of_lines_goes_with_them(here: Place) -> None:
         assert message.event_timestamp == 1_769_851_800_000
 
 
+@pytest.mark.extended
 async def test_an_event_time_is_a_point_in_time(here: Place) -> None:
     error = await refused(here, "produce", "said", "-m", "x", "--event-time", "30m")
 

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 LIMIT_S = 60
 
 
@@ -35,6 +37,7 @@ def magnetar(site: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 GREETING = "def register(app):\n    app.command('greet')(lambda: print('good day'))\n"
 
 
+@pytest.mark.extended
 def test_a_plug_in_adds_a_command(tmp_path: Path) -> None:
     install(tmp_path, "greeter", "greeter", GREETING)
 
@@ -43,6 +46,7 @@ def test_a_plug_in_adds_a_command(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr) == ("good day\n", "")
 
 
+@pytest.mark.extended
 def test_a_plug_in_that_cannot_be_loaded_is_named_and_stops_no_other(tmp_path: Path) -> None:
     install(tmp_path, "broken-thing", "broken_thing", "import nothing_of_that_name")
     install(tmp_path, "greeter", "greeter", GREETING)

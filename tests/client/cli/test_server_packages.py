@@ -115,6 +115,7 @@ def test_a_command_asks_only_for_the_libraries_that_it_needs(
         server_packages.require_libraries("pyjwt", "not.there")
 
 
+@pytest.mark.extended
 def test_the_package_is_found_above_a_clone(tmp_path: Path) -> None:
     (tmp_path / "magnetar" / "client").mkdir(parents=True)
     environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}

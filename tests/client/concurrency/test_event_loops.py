@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from magnetar.client import Client
 from tests.client.memory_broker import MemoryCluster
 from tests.client.programs import run
@@ -68,10 +70,12 @@ print(asyncio.run(cell()))
 """
 
 
+@pytest.mark.extended
 def test_what_is_kept_for_a_second_run_says_so(url: str) -> None:
     assert run(KEPT + SECOND_RUN, url) == ["AlreadyClosed"] + ["WrongEventLoop"] * 3
 
 
+@pytest.mark.extended
 def test_another_thread_gets_an_error(url: str) -> None:
     assert run(KEPT + OTHER_THREAD, url) == ["WrongEventLoop"] * 6
 
@@ -86,6 +90,7 @@ async def test_a_closed_client_leaves_no_calls_to_the_next_event_loop(
     assert not [task for task in asyncio.all_tasks() if "_AioCall" in task.get_coro().__qualname__]
 
 
+@pytest.mark.extended
 def test_the_blocking_client_works_within_a_running_loop(url: str) -> None:
     """As in a notebook."""
     assert len(run(NOTEBOOK, url)) == 1

@@ -238,6 +238,7 @@ def read_everything(entry: bytes) -> None:
         view.checksum(index)
 
 
+@pytest.mark.extended
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_any_change_is_invalid_or_harmless(data: st.DataObject) -> None:

@@ -456,6 +456,7 @@ async def test_a_stop_ends_a_start_that_is_under_way(
     await settled(lambda: not cluster.topic("t").sessions)
 
 
+@pytest.mark.extended
 async def test_a_stop_ends_when_no_broker_responds(
     cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

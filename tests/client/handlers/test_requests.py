@@ -58,6 +58,7 @@ async def test_a_client_without_credentials_replies_into_any_tenant(client: Clie
     assert (await replies.receive(30_000)).data == b"2.49"
 
 
+@pytest.mark.extended
 async def test_many_are_under_way_at_once_and_each_gets_its_own(
     client: Client, server: Client, cluster: MemoryCluster
 ) -> None:

@@ -47,6 +47,7 @@ async def test_one_client_takes_as_many_connections_as_it_needs(strict: MemoryCl
     assert sum(len(strict.topic(f"t{number}").payloads()) for number in range(5)) == 2 * PARTS
 
 
+@pytest.mark.extended
 async def test_calls_that_wait_for_the_first_connection_do_not_all_use_it(strict, monkeypatch):
     counts, ended = [], Channels._ended
 

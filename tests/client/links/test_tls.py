@@ -87,6 +87,7 @@ async def test_an_untrusted_certificate_gives_an_error_that_names_the_setting(
             await stranger.create_producer("t")
 
 
+@pytest.mark.extended
 async def test_a_broker_without_encryption_is_named_at_once() -> None:
     cluster = MemoryCluster()
     broker = await cluster.start_broker()

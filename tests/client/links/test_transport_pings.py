@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import grpc
+import pytest
 
 from magnetar.wire.options import CLIENT_OPTIONS
 from tests.client.memory_broker import MemoryCluster
 
 
+@pytest.mark.extended
 async def test_a_broker_puts_up_with_the_pings_of_a_channel_on_which_nothing_is_called(
     cluster: MemoryCluster,
 ) -> None:

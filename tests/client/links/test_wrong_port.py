@@ -44,6 +44,7 @@ async def test_a_client_at_an_admin_port_gets_an_error_and_costs_a_log_line(
     assert "Traceback" not in caplog.text
 
 
+@pytest.mark.extended
 async def test_a_command_at_an_admin_port_does_not_ask_whether_anybody_is_there(
     admin_port: Address,
 ) -> None:

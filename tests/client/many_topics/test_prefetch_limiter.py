@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from tests.client.partitioned import Place, data, place, received
 
@@ -40,6 +42,7 @@ async def out(made: Place) -> int:
     return found
 
 
+@pytest.mark.extended
 async def test_one_job_waits_and_the_rest_is_for_others() -> None:
     async with place() as made, Client(made.broker.url) as other:
         await publish(made)
@@ -57,6 +60,7 @@ async def test_one_job_waits_and_the_rest_is_for_others() -> None:
         assert {own.data, *data(rest)} == set(JOBS)
 
 
+@pytest.mark.extended
 async def test_a_small_queue_gets_everything_in_the_end() -> None:
     for queue_size in (1, 3, 9):
         async with place() as made:
@@ -70,6 +74,7 @@ async def test_a_small_queue_gets_everything_in_the_end() -> None:
             assert sorted(found) == sorted(JOBS)
 
 
+@pytest.mark.extended
 async def test_a_quiet_partition_is_polled_though_others_had_more() -> None:
     async with place() as made:
         await made.create("jobs", PARTITIONS)
@@ -82,6 +87,7 @@ async def test_a_quiet_partition_is_polled_though_others_had_more() -> None:
             consumer.acknowledge(message)
 
 
+@pytest.mark.extended
 async def test_a_job_that_waited_when_its_link_was_cut_comes_again() -> None:
     async with place() as made:
         await made.create("jobs", PARTITIONS)

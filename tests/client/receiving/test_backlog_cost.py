@@ -72,6 +72,7 @@ def test_a_consumer_of_part_of_an_entry_copies_only_its_messages() -> None:
     assert messages[0].entry.payloads is None
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's allocator")
 def test_a_refilled_queue_reuses_its_memory() -> None:
     faults = subprocess.check_output([sys.executable, "-c", FILL_AND_EMPTY], timeout=60)

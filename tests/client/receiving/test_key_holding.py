@@ -80,6 +80,7 @@ async def test_what_was_given_back_for_its_key_counts_no_delivery(
     assert [message.redelivery_count for message in again] == [1] + [0] * 9
 
 
+@pytest.mark.extended
 async def test_it_fails_again_and_the_key_waits_again(
     client: Client, cluster: MemoryCluster
 ) -> None:

@@ -34,6 +34,7 @@ async def test_the_blocking_sdk(cluster):
     await asyncio.to_thread(run)
 
 
+@pytest.mark.extended
 async def test_keys_that_are_published_and_received_over_http_stay_in_order(cluster):
     await cluster.create(4, "s")
     async with aiohttp.ClientSession() as http:

@@ -46,6 +46,7 @@ async def test_an_offline_subscription_gets_its_backlog_in_key_order(cluster, ki
     assert {one.message_id.partition for one in messages[200:300]} == {0}
 
 
+@pytest.mark.extended
 async def test_later_messages_wait_for_the_last_earlier_acknowledgement_and_stats_say_so(cluster):
     await backlog_of_resizes(cluster, 2, 3, subscriptions=("s", "other"))
     consumer = await cluster.client.subscribe(TOPIC, "s", consumer_type=ConsumerType.KeyShared)
@@ -203,6 +204,7 @@ async def test_a_passed_mark_stays_passed_for_the_next_owner(cluster):
     await consumed(await cluster.client.subscribe(TOPIC, "s"), 5)
 
 
+@pytest.mark.extended
 async def test_a_reader_keeps_key_order_through_reconnects_seeks_and_restarts(cluster):
     traffic = await backlog_of_resizes(cluster, 4, 1, 3, 2)
     reader = await cluster.client.create_reader(TOPIC, receiver_queue_size=20)

@@ -127,6 +127,7 @@ async def test_a_producer_that_waited_for_access_takes_over_after_a_shrink(clust
     await (await second).send()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", [{"initial_sequence_id": -1}, {}])
 async def test_a_producer_with_sequence_ids_keeps_its_partitions(cluster, options):
     await cluster.create(3, "s")

@@ -86,6 +86,7 @@ async def test_an_empty_partition_stays_for_producers_that_may_still_resend():
         assert "partition_removal_delay_s" in await reason(cluster, 1)
 
 
+@pytest.mark.extended
 async def test_delayed_messages_keep_their_partition_and_their_ids(cluster):
     await cluster.create(4, "s")
     traffic = await cluster.traffic()

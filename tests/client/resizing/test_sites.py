@@ -98,6 +98,7 @@ async def test_the_other_sites_producers_keep_their_order_too():
             traffic.check(await consumed(consumer, len(traffic.tickets)))
 
 
+@pytest.mark.extended
 async def test_two_sites_that_resize_at_once_agree_on_a_size():
     async with replicated("east", "west", partitions=3) as made:
         topics = [one.client.admin.topics for one in made]
@@ -110,6 +111,7 @@ async def test_two_sites_that_resize_at_once_agree_on_a_size():
         await eventually(agree)
 
 
+@pytest.mark.extended
 async def test_replicated_acknowledgements_arrive_before_a_partition_is_deleted():
     async with replicated("east", "west", partitions=3, replicate_subscriptions=True) as made:
         east, west = made
@@ -128,6 +130,7 @@ async def test_replicated_acknowledgements_arrive_before_a_partition_is_deleted(
         assert not (await west.client.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
 
 
+@pytest.mark.extended
 async def test_a_site_keeps_an_empty_partition_while_its_peer_could_send_the_messages_again():
     async with replicated("east", "west", partitions=2) as (east, west):
         traffic, consumer = await east.resizable.traffic(), await west.client.subscribe(TOPIC, "s")

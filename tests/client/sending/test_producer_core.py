@@ -223,6 +223,7 @@ class Broker:
         return first, view.count, 7, self.places[first]
 
 
+@pytest.mark.extended
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_nothing_is_lost_doubled_or_reordered(data: st.DataObject) -> None:

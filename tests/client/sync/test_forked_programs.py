@@ -142,6 +142,7 @@ def _published(url: str) -> set[str]:
         return found
 
 
+@pytest.mark.extended
 def test_a_child_publishes_whose_parent_has_closed_its_clients(url: str) -> None:
     run(FORK + CLOSED_BEFORE, url)
 
@@ -161,6 +162,7 @@ def test_children_publish_while_their_parent_does(url: str) -> None:
     assert _published(url) == {"parent", "child", "grandchild"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "program", [INHERITED, PRELOADED, ASYNCHRONOUS], ids=["blocking", "unused", "asynchronous"]
 )

@@ -49,6 +49,7 @@ def test_batches(batches: list[bytes]) -> None:
     assert found is not None and [bytes(batch) for batch in found] == batches
 
 
+@pytest.mark.extended
 @settings(max_examples=100, deadline=None)
 @given(st.lists(DELIVERED, min_size=1, max_size=5))
 def test_deliveries(deliveries: list[Delivered]) -> None:

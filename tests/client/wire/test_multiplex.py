@@ -163,6 +163,7 @@ async def test_a_handler_runs_without_waking_the_reader():
         assert seen == [b"a", b"b"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("size", [0, 100_000])
 async def test_a_stream_that_is_not_read_stops_at_its_window_and_holds_up_no_other(size):
     async with connected(2) as (one, other, _):

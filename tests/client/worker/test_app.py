@@ -150,6 +150,7 @@ def test_a_function_fans_out_filters_and_routes(url, client, topic, kind):
     ] == [(b'{"number":0}', "key", "order", {}, None), (b"text", "own", None, {"a": "b"}, "t")]
 
 
+@pytest.mark.extended
 def test_results_keep_the_order_of_each_key_through_failures_and_partitions(url, client, topic):
     app = App()
     for name in (topic, f"{topic}-out"):

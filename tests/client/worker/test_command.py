@@ -196,6 +196,7 @@ async def linger():
     assert not any(Path(f"/proc/{pid}").exists() for pid in folder.pids("start"))
 
 
+@pytest.mark.extended
 def test_the_pages_are_served(folder, client, topic):
     def get(path):
         with build_opener(ProxyHandler({})).open(f"http://{address}{path}") as response:

@@ -184,6 +184,7 @@ def test_an_input_that_is_redelivered_while_it_waits_has_one_result(
     assert by_key(client, f"{topic}-out") == expected(2)
 
 
+@pytest.mark.extended
 def test_inputs_do_not_fail_while_results_are_refused(url, client, topic, caplog):
     app, out = copying(topic, dead_letter_policy=DeadLetterPolicy(1)), f"{topic}-out"
     fill(client, topic, 1)

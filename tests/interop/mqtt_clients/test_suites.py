@@ -58,7 +58,7 @@ def test_gmqtt(ports, deployment):
 
 def test_our_own_tests_describe_mosquitto(ports, deployment):
     if deployment != "mosquitto":
-        pytest.skip("`make test` runs them against Magnetar")
+        pytest.skip("CI runs them against Magnetar")
     command = [*PYTEST, "tests/broker/protocols/mqtt/test_protocol.py"]
 
     output = output_of(command, BUILT / "own.log", ROOT, REAL_MQTT=f"127.0.0.1:{ports[0]}")

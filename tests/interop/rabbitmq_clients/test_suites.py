@@ -68,7 +68,7 @@ def test_python_suite(urls, deployment, suite):
 
 def test_our_own_tests_describe_rabbitmq(urls, deployment):
     if deployment != "rabbitmq":
-        pytest.skip("`make test` runs them against Magnetar")
+        pytest.skip("CI runs them against Magnetar")
     files = [f"tests/broker/protocols/amqp/test_{one}.py" for one in ("exchanges", "queues")]
     command = [sys.executable, "-m", "pytest", "-rA", *files]
     output = output_of(command, BUILT / "own-rabbitmq.log", ROOT, REAL_RABBITMQ=urls[0])

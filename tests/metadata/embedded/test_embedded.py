@@ -252,6 +252,7 @@ async def test_a_full_disk_is_reported_and_heals(monkeypatch: pytest.MonkeyPatch
     assert not fatal
 
 
+@pytest.mark.extended
 async def test_a_store_on_a_full_disk_can_be_closed() -> None:
     store = EmbeddedStore(FullBackend(), SystemClock())
     with pytest.raises(ConnectionLoss):

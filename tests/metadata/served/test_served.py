@@ -225,6 +225,7 @@ async def test_calls_have_a_deadline(served: Served) -> None:
     await store.close()
 
 
+@pytest.mark.extended
 async def test_nobody_there_is_said(served: Served) -> None:
     nowhere = Address("memory", 8)
 

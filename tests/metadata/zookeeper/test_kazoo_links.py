@@ -48,6 +48,7 @@ def dead_server() -> Iterator[str]:
         yield f"127.0.0.1:{held.getsockname()[1]}"
 
 
+@pytest.mark.extended
 async def test_a_dead_server_costs_neither_the_start_nor_the_session(
     zookeeper: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -197,6 +197,7 @@ async def test_a_new_life_replaces_the_announcement_of_an_old_session(
     assert await BookieRepository(store).list() == [bookie]
 
 
+@pytest.mark.extended
 async def test_nobody_there_is_said() -> None:
     with pytest.raises(ConnectionFailed):
         await ZooKeeperStore.connect("127.0.0.1:1", "/x", 0.2)

@@ -67,6 +67,7 @@ async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url(
             await client.close()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", [ConsumerType.Shared, ConsumerType.KeyShared])
 async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> None:
     """Without deduplication, so that a batch stored without its receipt would show."""

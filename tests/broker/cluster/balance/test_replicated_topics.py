@@ -14,6 +14,7 @@ from tests.broker.topic.replication.clusters import TOPIC, clusters, eventually
 LIMITS = replace(replication.LIMITS, balance=BalanceLimits(interval_s=0.02))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("cause", ["policy", "drain", "stop"])
 async def test_the_copy_at_another_site_is_handed_over(
     cause: str, monkeypatch: pytest.MonkeyPatch

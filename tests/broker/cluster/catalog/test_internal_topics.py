@@ -100,6 +100,7 @@ async def test_lists_and_patterns_have_only_users_topics_unless_asked(node, sdk)
     assert {one for one in USERS | INTERNAL if "all" in await subscriptions(one)} == USERS
 
 
+@pytest.mark.extended
 async def test_kafka_reads_its_offsets_and_changes_no_internal_topic(node, sdk):
     async with kafka.connected(node.kafka_address) as raw:
         found = (await raw.call(cluster.MetadataRequest(None))).topics
@@ -228,6 +229,7 @@ async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     assert not await listed(sdk, include_internal=True)
 
 
+@pytest.mark.extended
 async def test_a_namespace_keeps_a_coordinator_that_cannot_be_read_now(node, monkeypatch):
     async def unavailable(*_arguments, **_options):
         raise LedgerError("the bookies are down")
@@ -249,6 +251,7 @@ async def test_a_namespace_keeps_a_coordinator_that_cannot_be_read_now(node, mon
         await transaction.abort()
 
 
+@pytest.mark.extended
 async def test_a_namespace_with_internal_topics_fails_over():
     async with sites("east", "west") as (east, west):
         admin = east.client.admin

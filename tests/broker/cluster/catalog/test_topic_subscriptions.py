@@ -244,6 +244,7 @@ async def test_a_pattern_subscription_ends_with_its_namespace():
         assert not await here.stored(paths.pattern_subscriptions_of("public", "shop"))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_dead_letters_go_back_to_a_topic_re_created_with_fewer_partitions(partitions):
     async with site(4) as here:
@@ -601,6 +602,7 @@ async def test_a_consumer_creates_or_changes_its_subscription_once_for_all_parti
             assert len(applied) == 6
 
 
+@pytest.mark.extended
 async def test_the_record_of_a_groups_deletion_names_each_member_once(failing):
     async with site(4) as here:
         for member in ("ann", "bob"):

@@ -143,6 +143,7 @@ async def test_it_goes_on_at_the_next_broker_when_the_first_dies() -> None:
             await made.kill(owner.node)
 
 
+@pytest.mark.extended
 async def test_the_command_line_takes_the_full_name() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s")

@@ -4,12 +4,15 @@ import asyncio
 import gc
 from types import SimpleNamespace
 
+import pytest
+
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
 from magnetar.errors import LedgerFenced
 from tests.broker.world import settle
 
 
+@pytest.mark.extended
 async def test_a_close_that_fails_after_its_caller_left_logs_no_traceback(caplog):
     registry, abandoned = TopicRegistry(None, BrokerLimits()), asyncio.Event()
 

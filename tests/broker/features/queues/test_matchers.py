@@ -1,5 +1,6 @@
 """The topic matcher against a reference, and the names of queues' topics."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -23,6 +24,7 @@ def words_of(key: str) -> list[str]:
     return key.split(".") if key else []
 
 
+@pytest.mark.extended
 @given(st.lists(KEYS, unique=True, max_size=12), st.integers(0, 12), st.lists(KEYS, max_size=8))
 def test_the_topic_matcher_equals_a_reference(patterns, removed, keys):
     matcher, bindings = TopicMatcher(), [Binding("x", "q", one) for one in patterns]

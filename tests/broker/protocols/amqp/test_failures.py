@@ -490,6 +490,7 @@ async def test_a_producers_key_does_not_route_its_dead_letter(cluster, raw):
     assert await raw.bodies() == [b"a"]
 
 
+@pytest.mark.extended
 async def test_a_deletion_that_has_begun_outlasts_a_refusal_of_the_owner(cluster, raw, monkeypatch):
     destroy, refusals = QueueAcceptor._destroy, [ResourceInUse("not now")]
 

@@ -73,6 +73,7 @@ async def test_limits_on_unacknowledged_messages_that_are_set_replace_a_queues(c
     assert limits() == (50_000, 500_000)
 
 
+@pytest.mark.extended
 async def test_a_queue_has_five_times_the_entries_in_flight(cluster):
     raw = await cluster.client(await cluster.add(limits=BrokerLimits(in_flight_entries=100)))
     await raw.declare("q")
@@ -99,6 +100,7 @@ async def test_a_worker_that_holds_100_000_tasks_gets_the_next(raw):
     assert await raw.bodies() == [b"now"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "policies",
     [{"backlog_quota_bytes": 1_000}, {"publish_rate_messages": 1}],

@@ -48,6 +48,7 @@ def queue_topic(node):
     return next(one for one in node.broker.registry.all() if one.memory)
 
 
+@pytest.mark.extended
 async def test_stalled_listeners_keep_their_messages_in_order_within_the_memory_limits(cluster):
     node = await cluster.add(limits=SMALL)
     listeners = [await listener(cluster, node) for _ in range(4)]

@@ -97,6 +97,7 @@ async def test_acls_are_stored_as_given_and_found_by_every_kind_of_filter(node):
     assert len(await call(node, "boss", "describe_acls", everything)) == 2
 
 
+@pytest.mark.extended
 async def test_a_service_needs_only_the_rights_that_kafka_documents(node):
     rights = [
         *(

@@ -151,6 +151,7 @@ RECORD = st.tuples(
 )
 
 
+@pytest.mark.extended
 @given(st.lists(RECORD, min_size=1, max_size=3), st.sampled_from([1, 40]), st.data())
 def test_the_quick_check_agrees_with_parsing_also_for_damaged_records(records, repeats, data):
     whole = memoryview(wire.batch(*records * repeats))

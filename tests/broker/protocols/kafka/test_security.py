@@ -64,6 +64,7 @@ async def publish(node, topic: str = "t", **options) -> None:
     await asyncio.to_thread(work)
 
 
+@pytest.mark.extended
 async def test_confluent_kafka_logs_in_by_plain_and_oauthbearer(node):
     sasl = {"security.protocol": "SASL_PLAINTEXT"}
     plain = {

@@ -266,6 +266,7 @@ async def test_no_partition_needs_an_election_and_acls_need_access_control(raw):
     assert (await raw.call(acls.DescribeAclsRequest())).error == Code.SECURITY_DISABLED
 
 
+@pytest.mark.extended
 async def test_connections_are_limited_and_idle_ones_are_closed(made):
     limits = KafkaLimits(max_connections=1, idle_timeout_s=1)
     async with (

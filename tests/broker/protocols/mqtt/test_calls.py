@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from tests.broker.test_publish_calls import calls_per_message, total
 
 
+@pytest.mark.extended
 async def test_a_message_from_one_of_many_devices_to_a_subscriber(cluster):
     subscriber = await cluster.client(version=4)
     await subscriber.subscribe("devices/#", qos=0)

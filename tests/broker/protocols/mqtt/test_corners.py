@@ -31,6 +31,7 @@ async def test_a_takeover_publishes_a_will_that_is_due(cluster, delay_s, first, 
     assert await watcher.payloads(2) == [b"a", b"end"]
 
 
+@pytest.mark.extended
 async def test_the_end_of_a_session_publishes_its_delayed_will(cluster):
     watcher = await cluster.client()
     await watcher.subscribe("wills")
@@ -40,6 +41,7 @@ async def test_the_end_of_a_session_publishes_its_delayed_will(cluster):
     assert await watcher.payloads() == [b"a"]
 
 
+@pytest.mark.extended
 async def test_all_retained_messages_arrive_beyond_the_queue_limit(cluster):
     one = await cluster.client(receive_maximum=20)
     ids = [one.start_publishing(f"a/{n}/b/c", b"%d" % n, retain=True) for n in range(1_500)]

@@ -118,6 +118,7 @@ async def test_a_backlog_above_the_queue_limit_is_read_from_the_log(
     assert await one.payloads() == [b"end"]
 
 
+@pytest.mark.extended
 async def test_a_client_that_does_not_read_holds_up_nobody_and_loses_nothing(cluster):
     slow, quick = await cluster.client(), await cluster.client()
     for one in (slow, quick):

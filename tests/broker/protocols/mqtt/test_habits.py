@@ -39,6 +39,7 @@ def sent(codec: Codec, topic: str, payload: bytes = b"") -> tuple[str, int | Non
     return (data.text(), read_properties(data).get("topic_alias")) if fits else None
 
 
+@pytest.mark.extended
 async def test_ten_thousand_subscriptions_fit_into_a_packet_and_no_delivery_reads_them(cluster):
     hub, device = await cluster.client("hub", **PERSISTENT), await cluster.client()
     filters = ["$share/g/jobs", *(f"state/{number}" for number in range(10_000))]
@@ -54,6 +55,7 @@ async def test_ten_thousand_subscriptions_fit_into_a_packet_and_no_delivery_read
     session.subscriptions = dict(dict.items(session.subscriptions))
 
 
+@pytest.mark.extended
 def test_the_filters_of_a_packet_are_bounded_unless_the_setting_allows_more():
     body = b"\0\1\0" + (binary(b"a") + b"\0") * (MAX_FILTERS + 1)
 

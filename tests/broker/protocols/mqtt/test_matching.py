@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from itertools import product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -75,6 +76,7 @@ texts = st.text(
 )
 
 
+@pytest.mark.extended
 @SEEDED
 @given(
     texts,

@@ -291,6 +291,7 @@ async def test_a_will_is_published_unless_the_client_disconnects(client, t, vers
     assert (await watcher.peek()).retain
 
 
+@pytest.mark.extended
 async def test_a_return_cancels_a_delayed_will(client, t):
     watcher = await client()
     await watcher.subscribe(t)
@@ -301,6 +302,7 @@ async def test_a_return_cancels_a_delayed_will(client, t):
     assert await watcher.payloads() == [b"due"]
 
 
+@pytest.mark.extended
 async def test_sessions_and_messages_expire(client, t):
     watcher, kept = await client(), await client(t, **PERSISTENT)
     await kept.subscribe(t)
@@ -321,6 +323,7 @@ async def test_sessions_and_messages_expire(client, t):
     assert await watcher.payloads() == [b"live"]
 
 
+@pytest.mark.extended
 async def test_a_silent_client_is_disconnected(client, t):
     watcher, silent = await client(), await client(keep_alive_s=1, will=Will(t, b"silent"))
     await watcher.subscribe(t)

@@ -39,6 +39,7 @@ async def test_a_retained_message_is_deleted_at_the_active_site_and_so_at_both(b
     await eventually(lambda: retained(east), [])
 
 
+@pytest.mark.extended
 async def test_a_site_on_standby_publishes_no_will(both):
     east, _ = both
     async with connected(east.node.mqtt_address, "d", will=Will("state", b"offline")) as device:

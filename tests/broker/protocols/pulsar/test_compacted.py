@@ -123,6 +123,7 @@ def test_a_topic_without_values_has_no_message_available(client, sdk, topic):
     assert is_empty()
 
 
+@pytest.mark.extended
 def test_a_chunked_value_survives_and_its_tombstone_deletes_it(client, sdk, topic):
     sdk.admin.topics.create(topic)
     large = random.Random(1).randbytes(6 << 20)

@@ -187,6 +187,7 @@ async def test_a_backlog_quota_that_rejects_closes_the_producer_and_refuses_it()
         assert await refusal(client.open_producer(TOPIC)) is Code.QUOTA_EXCEEDED
 
 
+@pytest.mark.extended
 async def test_a_consumer_that_reads_late_gets_everything():
     async with broker() as (node, sdk), connected(node.pulsar_address) as client:
         await client.subscribe(TOPIC)

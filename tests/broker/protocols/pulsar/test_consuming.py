@@ -285,6 +285,7 @@ def test_a_subscription_misses_nothing_in_partitions_that_its_client_finds_later
     assert data(received(client.subscribe(topic, "s"), 1)) == [b"x"]
 
 
+@pytest.mark.extended
 def test_what_a_pulsar_consumer_left_of_a_batch_goes_to_the_sdk(client, sdk, topic):
     consumer = client.subscribe(topic, "s", batch_index_ack_enabled=True, **EARLIEST)
     send_batch(client.create_producer(topic, **BATCHED), numbers(0, 3))

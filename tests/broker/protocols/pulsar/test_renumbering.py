@@ -51,6 +51,7 @@ async def test_a_new_numbering_is_stored_and_then_deduplicated(how, first, secon
         assert await stored(sdk, TOPIC) == [b"a", b"b", b"c", first, second]
 
 
+@pytest.mark.extended
 async def test_an_id_whose_batch_is_forgotten_or_deleted_is_stored():
     async with broker() as (node, sdk):
         await send(node, *((number, b"old") for number in range(1, 1_030)), **MONDAY)

@@ -68,6 +68,7 @@ async def expect_refusal(node, method: str, secret: str) -> None:
         assert await refusal(login) is Code.AUTHENTICATION
 
 
+@pytest.mark.extended
 async def test_the_python_client_logs_in_with_a_password(made, tmp_path):
     users(tmp_path / "users", "set", "root", given="open: sesame\n")
     settings = access(users_file=str(tmp_path / "users"))

@@ -61,6 +61,7 @@ async def test_an_id_from_before_a_restore_acknowledges_no_later_message(
     assert (await site.admin.subscriptions.stats("t", "s")).backlog_messages == 1
 
 
+@pytest.mark.extended
 async def test_a_message_is_replicated_to_the_clusters_that_it_names():
     async with sites("east", "west", "north", pulsar_port=0) as (east, west, north):
         await east.admin.policies.set(

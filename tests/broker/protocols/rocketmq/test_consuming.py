@@ -38,6 +38,7 @@ async def test_an_acknowledgement_holds_after_a_change_at_another_broker(raw, at
     assert bodies(await raw.take("t", 9)) == bodies(messages[:4] + messages[5:])
 
 
+@pytest.mark.extended
 async def test_a_message_is_dead_lettered_after_its_attempts(raw):
     sent = await raw.send("t", b"a")
 
@@ -104,6 +105,7 @@ async def test_a_handle_settles_nothing_in_a_topic_that_was_created_again(raw, s
         await raw.change(old, HOUR_MS)
 
 
+@pytest.mark.extended
 @limits(lease_s=0.6, client_timeout_s=60)
 async def test_a_push_consumers_lease_is_renewed_until_it_closes(nodes, raw, at_owner):
     await raw.send_all([raw.message("t", b"a"), raw.message("t", b"b")])

@@ -214,6 +214,7 @@ async def test_broadcast_members_keep_positions_of_their_own() -> None:
         assert await drain(again, 10 - len(messages)) == names("a", 10)[len(messages) :]
 
 
+@pytest.mark.extended
 async def test_an_acknowledgement_timeout_gives_the_message_to_another() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, ["a0"])

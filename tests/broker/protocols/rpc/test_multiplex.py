@@ -45,6 +45,7 @@ def calls(monkeypatch):
     return counted
 
 
+@pytest.mark.extended
 async def test_all_streams_share_one_call_which_ends_with_the_last(calls):
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         topics = [f"topic-{number}" for number in range(20)]
@@ -143,6 +144,7 @@ async def test_an_error_in_encoding_ends_only_its_producer(monkeypatch):
         assert other._stream is stream
 
 
+@pytest.mark.extended
 async def test_an_idle_producer_has_no_timer_on_either_side():
     def timers():
         return sum(not timer.cancelled() for timer in asyncio.get_running_loop()._scheduled)

@@ -196,6 +196,7 @@ async def test_bad_requests_get_clear_errors() -> None:
             await raw(broker, "SeekSubscription", seek, pb.DoneReply)
 
 
+@pytest.mark.extended
 async def test_too_many_calls_are_refused() -> None:
     none = AdministrationLimits(calls=0)
     async with world() as made, admin_served(made, limits=none) as broker:

@@ -29,6 +29,7 @@ async def holds(boss, queue, count):
     await eventually(has_count)
 
 
+@pytest.mark.extended
 async def test_policies_apply_to_queues_that_are_not_loaded(boss):
     queues = boss.admin.queues
     await queues.create("dead", **IN)

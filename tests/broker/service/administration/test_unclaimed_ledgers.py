@@ -48,6 +48,7 @@ async def restore(cluster: EmbeddedCluster, backup: dict[str, bytes]) -> None:
         await cluster.restart(name)
 
 
+@pytest.mark.extended
 async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path) -> None:
     async with EmbeddedCluster(tmp_path) as cluster:
         assert cluster.metadata is not None

@@ -77,6 +77,7 @@ async def test_a_long_poll_ends_with_its_grant(two):
     await refused(poll, "PERMISSION_DENIED")
 
 
+@pytest.mark.extended
 async def test_a_long_poll_ends_with_its_token(two):
     token = KEY.sign({"sub": "reader", "exp": int(time.time()) + 2})
 

@@ -113,6 +113,7 @@ async def test_a_cancelled_long_poll_takes_no_message():
         assert [one.redelivery_count for one in await two.far.receive()] == [0]
 
 
+@pytest.mark.extended
 async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
     async with pair() as two:
         await two.create(max_consumers_per_topic=1)
@@ -129,6 +130,7 @@ async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
         assert (letter.payload, letter.properties[REASON]) == (b"job", "no stock")
 
 
+@pytest.mark.extended
 async def test_a_caller_whose_lease_has_ended_cannot_touch_the_next_lease():
     async with pair() as two:
         await two.create()
@@ -194,6 +196,7 @@ async def test_an_ack_id_works_only_for_its_subscription_and_cluster():
         assert await two.backlog() == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_leased", [False, True])
 @pytest.mark.usefixtures("counted_ledger_ids")
 async def test_an_id_from_before_a_restore_acknowledges_no_other_message(is_leased):

@@ -56,6 +56,7 @@ async def test_a_delayed_message_waits_in_the_schedule():
         assert not now.message_id.startswith("scheduled")
 
 
+@pytest.mark.extended
 async def test_concurrent_callers_share_a_producer_and_its_batches():
     async with pair(gateway=GatewayLimits(producer_idle_s=600)) as two:
         await two.create()
@@ -212,6 +213,7 @@ async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
         await until(lambda: not two.far.node.gateway.producers.pending.taken_bytes)
 
 
+@pytest.mark.extended
 async def test_the_throttled_topics_of_a_tenant_hold_up_no_other_tenant():
     async with pair(gateway=GatewayLimits(pending_bytes=80_000, timeout_s=1)) as two:
         await two.admin.tenants.create("bank")
@@ -261,6 +263,7 @@ async def test_a_topic_can_be_deleted_and_created_in_another_form(before, after)
         assert len((await two.admin.topics.list("public/default")).topics) == 1
 
 
+@pytest.mark.extended
 async def test_messages_keep_their_order_while_the_topic_moves():
     async with pair() as two:
         await two.create()

@@ -246,6 +246,7 @@ async def test_compacted_messages_stay_unless_both_policies_are_set(cluster, wai
     assert shown(await read_all(cluster)) == "a=1"
 
 
+@pytest.mark.extended
 async def test_the_lag_and_the_retention_reach_a_topic_that_is_not_loaded(cluster, wait):
     await create(cluster, compaction_max_lag_ms=5 * MINUTE_MS)
     await publish(cluster, "a=1 a=2")

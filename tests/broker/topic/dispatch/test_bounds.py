@@ -166,6 +166,7 @@ async def test_a_bound_that_comes_and_goes_is_logged_once_a_minute(
         assert len(warnings(caplog)) == 2
 
 
+@pytest.mark.extended
 async def test_dispatch_that_waits_for_the_dead_letter_topic_says_so(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

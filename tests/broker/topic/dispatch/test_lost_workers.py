@@ -172,6 +172,7 @@ async def test_with_the_partitions_of_a_topic(work: Work) -> None:
         ]
 
 
+@pytest.mark.extended
 async def test_with_handlers_of_which_several_run_at_a_time() -> None:
     async with world() as made, served(made, policies=SOON) as broker:
         await publish(broker)

@@ -3,6 +3,8 @@
 import random
 from dataclasses import dataclass
 
+import pytest
+
 from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.picker import RoundRobinPicker
 from broker.topic.dispatch.shares import divide
@@ -38,6 +40,7 @@ def order_of(picker) -> list[list[int]]:
     return [[one.number for one in ring._turns] for ring in picker._rings.values()]
 
 
+@pytest.mark.extended
 def test_shares_and_the_order_afterwards_match_the_model() -> None:
     chance = random.Random(1)
     for _ in range(3_000):

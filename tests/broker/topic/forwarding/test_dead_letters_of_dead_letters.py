@@ -62,6 +62,7 @@ async def test_it_goes_back_level_by_level() -> None:
         assert DeadLetter.of(last) is None
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "steps",
     [

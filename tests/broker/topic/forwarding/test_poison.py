@@ -128,6 +128,7 @@ async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_top
         assert await backlog(broker) == 0
 
 
+@pytest.mark.extended
 async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_neither() -> None:
     async with world() as made, served(made, "b2") as other:
         async with served(made, "b1") as owner:

@@ -226,6 +226,7 @@ async def test_dead_letters_are_kept_for_a_redrive_though_others_acknowledge_the
         assert subscriptions["redrive"].backlog_messages == 1
 
 
+@pytest.mark.extended
 async def test_a_large_run_goes_in_order_within_bounds() -> None:
     async with world() as made:
         node = await made.broker(queue_limits=replace(QUEUE_LIMITS, max_batch_messages=64))

@@ -28,6 +28,7 @@ async def lose_link(producer: Producer) -> None:
     await until(lambda: not producer.is_connected)
 
 
+@pytest.mark.extended
 async def test_waiting_goes_on_beyond_the_operation_timeout() -> None:
     async with (
         world() as made,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from magnetar.entry import Codec, encode_batch
 from magnetar.errors import MessageTooLarge
 from tenants.policies import TopicPolicies
@@ -58,6 +60,7 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         await until(lambda: "skip the message" in source.topic.forward_queues.problems.get("s", ""))
 
 
+@pytest.mark.extended
 async def test_a_message_without_space_for_more_properties_waits_alone():
     async with world() as made:
         node = await made.broker()

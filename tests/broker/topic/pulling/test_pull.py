@@ -136,6 +136,7 @@ async def test_what_is_not_settled_in_time_is_delivered_again_and_counted() -> N
         assert await backlog(node) == 3
 
 
+@pytest.mark.extended
 async def test_leases_end_by_themselves() -> None:
     async with world() as made:
         node = await made.broker()

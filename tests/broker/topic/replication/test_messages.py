@@ -103,6 +103,7 @@ async def test_a_message_goes_only_to_the_clusters_it_names() -> None:
             producer.send(b"", replication_clusters=["b/c"])
 
 
+@pytest.mark.extended
 async def test_partitions_are_created_and_grown_at_the_peer() -> None:
     async with clusters("east", "west", auto_create_topics=False) as (east, west):
         await east.client.admin.topics.create(TOPIC, 2, {"team": "shop"})
@@ -140,6 +141,7 @@ async def test_a_later_peer_gets_the_backlog_if_chosen_and_what_becomes_due(
         await east.until_link(lambda link: not link.waiting)
 
 
+@pytest.mark.extended
 async def test_a_backlog_is_shown_kept_and_sent_by_the_next_owner_without_a_client() -> None:
     async with clusters("east", "west", max_ledger_entries=1) as (east, west):
         await east.client.admin.subscriptions.create(await _created(east), "s")

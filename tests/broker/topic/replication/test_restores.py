@@ -26,6 +26,7 @@ async def make_due(site) -> None:
     await eventually(lambda: not topic.schedule.count and not topic.log.pending_entries)
 
 
+@pytest.mark.extended
 async def test_a_backlog_on_both_sides_of_a_gap_reaches_the_peer(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         west_data = await west.stop()
@@ -231,6 +232,7 @@ async def test_a_topic_that_is_newer_than_the_backup_comes_back(tmp_path):
         assert await east.consume(1, later) == ["one"]
 
 
+@pytest.mark.extended
 async def test_a_peer_that_cannot_compare_gets_new_messages_of_a_restored_site(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await west.restore()
@@ -247,6 +249,7 @@ async def test_a_peer_that_cannot_compare_gets_new_messages_of_a_restored_site(t
         assert await west.texts() == ["lost", "new"]
 
 
+@pytest.mark.extended
 async def test_new_messages_cross_although_the_restore_set_the_clock_back(tmp_path, monkeypatch):
     async with two_sites(tmp_path) as (east, west):
         backup = await east.back_up()

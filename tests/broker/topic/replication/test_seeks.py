@@ -14,6 +14,7 @@ async def consume(cluster, count, leave=""):
         await consumer.acknowledge_many(one for text, one in messages.items() if text not in leave)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seeker_first", [False, True])
 async def test_a_late_seek_leaves_the_messages_that_its_cluster_did_not_have(seeker_first):
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
@@ -40,6 +41,7 @@ async def test_a_late_seek_leaves_the_messages_that_its_cluster_did_not_have(see
         assert await east.backlog() == await west.backlog() == ["a", "b", "y"]
 
 
+@pytest.mark.extended
 async def test_a_late_seek_does_not_turn_a_dropped_backlog_into_acknowledgements():
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
         await (await subscribe(east)).close()

@@ -115,6 +115,7 @@ async def test_a_cluster_that_leaves_the_list_notifies_its_peer_and_sends_nothin
         }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_the_policies_of_a_deleted_topic_do_not_return_from_a_peer(partitions) -> None:
     async with clusters("east", "west") as (east, west):

@@ -502,6 +502,7 @@ async def test_rebuilt_sites_get_the_values_of_a_resized_topic_in_order(tmp_path
             assert not (await site.fail_over()).gaps
 
 
+@pytest.mark.extended
 async def test_a_terminated_topic_accepts_a_peers_resize_without_a_change(tmp_path):
     async with two_sites(tmp_path, **SHORT) as (east, west):
         await west.admin.topics.create(PRICES, 2)
@@ -527,6 +528,7 @@ async def test_a_failover_warns_while_a_broker_cannot_compare_values(tmp_path, m
         assert "west may lack compacted values" in gap
 
 
+@pytest.mark.extended
 async def test_aborted_messages_are_neither_values_nor_a_missing_backlog(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await put(east, k="kept")

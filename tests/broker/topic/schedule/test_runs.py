@@ -444,6 +444,7 @@ def batches_alive() -> int:
     return sum(isinstance(one, PendingBatch) for one in gc.get_objects())
 
 
+@pytest.mark.extended
 async def test_what_is_in_a_run_is_not_in_memory_any_more() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits())
@@ -520,6 +521,7 @@ async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of()
         await until(lambda: topic.schedule.blocked_reason is None)
 
 
+@pytest.mark.extended
 async def test_a_run_whose_ledger_is_fenced_is_written_again() -> None:
     """A bookie that lost its disk fences open ledgers, although the topic keeps its owner."""
     async with world() as made:

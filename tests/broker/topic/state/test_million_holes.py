@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from broker.api.requests import SYSTEM, Delivery, InitialPosition, MessagePosition, OpenConsumer
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
@@ -60,6 +62,7 @@ class Counter:
         self.unanswered -= 1
 
 
+@pytest.mark.extended
 async def test_half_a_million_holes_are_exact_and_survive() -> None:
     async with world() as made:
         node = await made.broker("b1", policies=UNBOUNDED, limits=LIMITS)

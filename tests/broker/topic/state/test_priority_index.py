@@ -1,3 +1,4 @@
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,6 +10,7 @@ KEYS = st.tuples(st.integers(1, 3), st.integers(0, 70))
 URGENT = encode_batch("p", 0, [b""], publish_time_ms=1, columns=Columns(priorities=[7]))
 
 
+@pytest.mark.extended
 @given(st.dictionaries(KEYS, st.booleans(), min_size=1), KEYS)
 def test_the_index_and_its_copies_find_the_next_entry(checkpoint_after, after):
     index, replayed, restored = PriorityIndex(), PriorityIndex(), PriorityIndex()

@@ -317,6 +317,7 @@ async def test_a_new_time_to_live_concerns_what_is_stored_already() -> None:
         assert (await subscription_of(node)).backlog_messages == 0
 
 
+@pytest.mark.extended
 async def test_thousands_of_expired_entries_make_no_deep_recursion() -> None:
     async with world() as made:
         node = await made.broker(policies=MINUTE)

@@ -15,6 +15,7 @@ OF_OTHER_CLIENTS = ("group", "group-reset", "queue", "device", "connection", "us
 """The pages about one thing that this cluster does not have."""
 
 
+@pytest.mark.extended
 async def test_the_lag_of_a_peer_is_shown_and_a_message_traced_to_it() -> None:
     async with (
         clusters("east", "west") as (east, west),

@@ -37,6 +37,7 @@ async def test_each_program_publishes_and_receives(set_up: SetUp, tmp_path: Path
             await reader.run(family)
 
 
+@pytest.mark.extended
 async def test_a_port_has_its_advertised_address_or_names_its_option() -> None:
     async with (
         machine() as made,

@@ -141,6 +141,7 @@ async def test_a_list_is_filtered_sorted_and_paged(world: World, root: Visitor) 
 # --- bad input
 
 
+@pytest.mark.extended
 async def test_markup_and_control_characters_show_as_text(world: World, root: Visitor) -> None:
     topic = await world.topic()
     await world.client.admin.permissions.grant("<blink>", ["consume"], topic=topic)
@@ -202,6 +203,7 @@ async def test_a_missing_topic_is_not_found_and_not_created(world: World, root: 
     assert (await root.get("topic", topic=topic)).status == 404
 
 
+@pytest.mark.extended
 async def test_the_pages_of_a_topic_in_memory_load_or_say_why_not(
     world: World, root: Visitor
 ) -> None:
@@ -223,6 +225,7 @@ async def test_a_long_reason_is_redriven(world: World, root: Visitor) -> None:
     assert "Redrove 1 dead letter." in (await root.confirm(question)).text
 
 
+@pytest.mark.extended
 async def test_a_payload_of_5_mib_is_shortened(world: World, root: Visitor) -> None:
     topic = await world.topic()
     (message_id,) = await world.publish(topic, "<" * ((5 << 20) - 1_000))
@@ -245,6 +248,7 @@ async def test_a_malformed_expression_gets_its_position_and_cause(
 # --- signing in and permissions
 
 
+@pytest.mark.extended
 async def test_tokens_of_any_length_sign_in_at_every_broker(world: World) -> None:
     for length in (0, 12, 24, 36, 4_000):
         token = Key("HS256", SECRET).sign({"sub": "root", "note": "x" * length})
@@ -291,6 +295,7 @@ async def test_a_form_without_its_token_changes_nothing(world: World, root: Visi
     assert "forged" not in await world.client.admin.tenants.list()
 
 
+@pytest.mark.extended
 async def test_a_role_may_do_nothing_in_another_tenant(world: World) -> None:
     own, other = await world.topic(), await world.topic()
     await world.publish(other, "secret")
@@ -369,6 +374,7 @@ async def test_a_subscription_moves_only_after_a_confirmation(
     assert await world.backlog(topic) == backlog
 
 
+@pytest.mark.extended
 async def test_everything_is_deleted_only_after_a_confirmation(world: World, root: Visitor) -> None:
     topic, admin = await world.topic(partitions=2), world.client.admin
     await world.client.admin.subscriptions.create(topic, "keeper")
@@ -432,6 +438,7 @@ async def test_delayed_messages_are_moved_and_cancelled(world: World, root: Visi
     assert "Nothing was cancelled" in late.text
 
 
+@pytest.mark.extended
 async def test_dead_letters_are_redriven_by_reason_alone_and_all(
     world: World, root: Visitor
 ) -> None:
@@ -448,6 +455,7 @@ async def test_dead_letters_are_redriven_by_reason_alone_and_all(
     assert "No dead letter waits here" in page.text
 
 
+@pytest.mark.extended
 async def test_a_broker_is_drained_and_resumed(world: World, root: Visitor) -> None:
     question = await root.submit(await root.get("servers"), "drain-broker", "b2")
     assert "b2 up" in (await root.get("servers")).text

@@ -34,6 +34,7 @@ async def test_an_older_broker_is_not_reported_as_unresponsive(world: World) -> 
     assert "does not respond" not in overview.text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("policy", ["message_ttl_ms", "retention_minutes"])
 async def test_a_question_gives_no_bound_from_incomplete_figures(world: World, policy: str) -> None:
     topic = await world.topic(partitions=4)

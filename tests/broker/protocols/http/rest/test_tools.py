@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from urllib.parse import urljoin
 
+import pytest
+
 from tests.broker.protocols.http.rest.world import enforced, rest, token_of
 
 NAMESPACE = "namespaces/public/default"
@@ -43,6 +45,7 @@ async def test_paths_and_values_of_pulsar() -> None:
         assert await call("GET", f"{TOPIC}/policies") == (200, {})
 
 
+@pytest.mark.extended
 async def test_openapi_stays_below_the_prefix_of_a_proxy() -> None:
     async with rest() as call:
         [server] = (await call("GET", "/openapi.json"))[1]["servers"]

@@ -167,6 +167,7 @@ async def test_a_caller_gives_and_reads_no_more_than_it_may(node, admin):
                 await caller.admin.exchanges.export_definitions(names)
 
 
+@pytest.mark.extended
 async def test_a_site_on_standby_imports_the_definitions_for_its_failover(export):
     async with sites("east", "west") as (east, west):
         await east.admin.exchanges.import_definitions(export)
