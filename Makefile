@@ -20,7 +20,7 @@ by_file := --dist loadfile --max-worker-restart 0
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
 
-setup: test-bytecode ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
+setup: bytecode test-bytecode ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
 
 ifeq ($(origin PYTHON),command line)
 .PHONY: $(installed) .venv/.demo-set-up .venv/.playground-set-up
@@ -43,7 +43,7 @@ bytecode: $(installed)
 
 # Collecting the tests compiles them and what they import. Otherwise each worker would do that.
 # The run that follows reports any error.
-test-bytecode: bytecode
+test-bytecode: $(installed)
 	@$(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
 
 demo: .venv/.demo-set-up ## Send flights through a cluster, kill a bookie and a broker, compare the result
@@ -62,7 +62,7 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 	@$(python) $< $@ || echo "the browser tests are skipped without axe-core" >&2
 
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
-	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode zookeeper .cache/axe.js lint
+	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode bytecode zookeeper .cache/axe.js lint
 	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
