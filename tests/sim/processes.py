@@ -17,6 +17,7 @@ from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
 from tests.sim.clock import SimClock
 from tests.sim.disk import Snapshot
+from tests.sim.fence_watch import FenceWatch
 from tests.sim.memory_index import MemoryIndex
 from tests.sim.network import Host, SimNetwork
 from tests.sim.store import SimStore
@@ -134,6 +135,7 @@ class BookieProcess(Process):
         self.index = SimIndex.of(self, MemoryIndex())
         self.node: BookieNode | None = None
         self.index_losses = 0
+        self._fences = FenceWatch(world, name)
 
     @property
     def storage(self) -> BookieStorage | None:
@@ -154,6 +156,7 @@ class BookieProcess(Process):
         """Restore the disk and the index of the stopped bookie from a snapshot."""
         self.machine.set_back(snapshot)
         self.index = SimIndex.of(self, index.crash(0))
+        self._fences.disk_replaced()
 
     async def main(self) -> None:
         assert self.host is not None and self.store is not None
@@ -197,5 +200,7 @@ class BookieProcess(Process):
             return await end_limbo()
 
         node.storage.states.end_limbo = end_limbo_watched
+        self._fences.observe(node.storage)
         await node.start()
+        self._fences.check(node.storage)
         self.node = node
