@@ -145,7 +145,7 @@ def main() -> int:
     def search(mutant: Mutant) -> Verdict:
         if mutant.name in known:
             verdict = try_mutant(mutant, 1, known[mutant.name], options.keep)
-            if verdict.seed is not None:
+            if verdict.seed is not None or verdict.broken:
                 return verdict
         return try_mutant(mutant, options.seeds, max(options.seed, mutant.min_seed), options.keep)
 
