@@ -1,4 +1,4 @@
-"""The HTTP server, metrics and setting aliases that all server processes share.
+"""The HTTP server, metrics and utilities that server processes share.
 
 Modules, in reading order:
 
@@ -7,5 +7,6 @@ Modules, in reading order:
 - `operator_pages`: the index page and `/metrics`
 - `metric_table`: the names and help texts of metrics
 - `histogram`: a histogram that is fast enough to update for every message
+- `pending_futures`: lets many requests wait for the work that began before them
 - `setting_aliases`: the former names of renamed settings
 """

@@ -32,6 +32,7 @@ ONCE_FAILED = (
     (305221450, "sites"),  # a subscription is replicated after its state was compacted
     (470104328, "queues"),  # a link attaches a consumer after a failed read has ended it
     (470104338, "queues"),  # a resumed deletion fails after its caller was cancelled
+    (1, "mqtt_exchange"),  # hundreds of a queue's acknowledgements wait for one write
 )
 
 

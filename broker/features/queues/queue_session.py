@@ -34,6 +34,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
+from serverlib.pending_futures import PendingFutures
 
 GETTER: Final = 0
 """The id of the consumer that serves `get`. It does not count as one of the queue's consumers."""
@@ -69,14 +70,13 @@ class QueueSession:
         self._sent_bytes: dict[int, int] = {}
         self._received_bytes: dict[int, int] = {}
         self._getting = asyncio.Lock()
-        self._acknowledging: set[asyncio.Future[MagnetarError | None]] = set()
+        self._acknowledging = PendingFutures()
         queue.sessions[session] = None
 
     def close(self) -> None:
         """Close the link's producer and consumers. Unacknowledged messages return to the queue."""
         self._queue.sessions.pop(self._session, None)
-        for outcome in self._acknowledging:
-            outcome.cancel()
+        self._acknowledging.cancel()
         if self._producer is not None:
             self._producer.session.close(permanently=True)
         for publisher in [*self._publishers]:
@@ -346,7 +346,6 @@ class QueueSession:
         result.add_done_callback(self._acknowledged)
 
     def _acknowledged(self, result: asyncio.Future[MagnetarError | None]) -> None:
-        self._acknowledging.remove(result)
         if result.cancelled():
             return
         if (error := result.result()) is not None and not isinstance(error, InvalidArgument):
@@ -398,8 +397,7 @@ class QueueSession:
         subscription.expiry.discard(entry, mask, Reason.REJECTED)
 
     async def _flushed(self) -> pb.Response:
-        if self._acknowledging:  # those of an earlier owner's messages need a read first
-            await asyncio.wait([*self._acknowledging])
+        await self._acknowledging.wait()  # those of an earlier owner's messages need a read first
         await done(partial(self._subscription.acknowledge, (), None))
         return pb.Response()
 

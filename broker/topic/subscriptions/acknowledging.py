@@ -25,6 +25,7 @@ from broker.topic.state.state_records import Acknowledged, StateRecord
 from broker.topic.state.transaction_state import Ranges
 from magnetar.errors import EntryUnknown, InvalidArgument, MagnetarError, MetadataError
 from magnetar.runtime.clock import Clock
+from serverlib.pending_futures import PendingFutures
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
 """A function that acknowledges a message position.
@@ -97,7 +98,7 @@ class Acknowledging:
         self._ended_by: MagnetarError | None = None
         """The error that stopped all writes, or None."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._returns: set[asyncio.Task[None]] = set()
+        self._returns = PendingFutures()
         """The tasks that read the inputs of aborted transactions, to redeliver them."""
 
     @property
@@ -165,13 +166,11 @@ class Acknowledging:
 
     def spawn_return(self, work: Coroutine[Any, Any, None]) -> None:
         """Start to return aborted inputs. Cumulative acknowledgements wait for it (X8)."""
-        self._returns.add(task := self.spawn(work))
-        task.add_done_callback(self._returns.discard)
+        self._returns.add(self.spawn(work))
 
     async def until_returned(self) -> None:
         """Wait until the aborted inputs that clients have returned so far are protected."""
-        if self._returns:
-            await asyncio.wait(self._returns)
+        await self._returns.wait()
 
     async def _acknowledge_unknown(
         self,
