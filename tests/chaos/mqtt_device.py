@@ -42,8 +42,15 @@ class Device:
     def poll(self) -> None:
         if self.client.socket() is None or loop(self.client):
             time.sleep(POLL_S)
+            self._keep_released()
             with suppress(OSError):
                 self.client.connect(LOOPBACK, next(self._ports))
+
+    def _keep_released(self) -> None:
+        """After a failed attempt to connect, paho would send PUBLISH again instead of PUBREL."""
+        for message in self.client._out_messages.values():
+            if message.state == paho.mqtt_ms_resend_pubrel:
+                message.state = paho.mqtt_ms_wait_for_pubcomp
 
     def until(self, condition, limit_s: float = 180) -> None:
         deadline_s = time.monotonic() + limit_s
