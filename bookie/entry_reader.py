@@ -11,7 +11,7 @@ from bookie.index import Index
 from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log_files import DamagedRecord, LogFiles
-from bookie.log_record import PENDING, LogRecord
+from bookie.log_record import PENDING, LogRecord, require_entry
 from bookie.record import Location
 from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry
 from magnetar.errors import CorruptRecord
@@ -121,8 +121,7 @@ class EntryReader:
         start = first - len(entries)
         found = self._files.read([*first_ids])
         for entry_id, (header, body) in zip(first_ids.values(), found, strict=True):
-            if header.ledger_id != ledger.ledger_id or entry_id not in header.entry_ids:
-                raise CorruptRecord(f"the index points to the wrong record for entry {entry_id}")
+            require_entry(header, ledger.ledger_id, entry_id)
             if (wanted := EntryId(start + len(entries))) in header.entry_ids:
                 room.take(LogRecord.copy_of(header, body).entries(wanted), entries)
             if not room.is_left:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from bookie.index import Index
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.log_files import LogFiles
-from bookie.log_record import LogRecord
+from bookie.log_record import LogRecord, require_entry
 from magnetar.errors import CorruptRecord
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 
@@ -145,6 +145,7 @@ class LedgerTable:
         """
         try:
             for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):
+                require_entry(header, ledger_id, last)
                 return header.last_add_confirmed
         except CorruptRecord:
             pass

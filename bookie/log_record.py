@@ -86,8 +86,7 @@ class LogRecord:
         A group's entries get new digests, so it is verified first. Raises CorruptRecord.
         """
         ledger_id, confirmed, body = self.ledger_id, self.last_add_confirmed, self.body
-        if first not in self.entry_ids:
-            raise CorruptRecord(f"the index points to the wrong record for entry {first}")
+        require_entry(self, ledger_id, first)
         if self.count == 1:
             yield StoredEntry(self.entry_id, confirmed, body, self.digest)
             return
@@ -130,3 +129,9 @@ class LogRecord:
 
 PENDING, LOGGED, INDEXED, DROPPED = range(4)
 """The stages of a record: accepted, durable, durable and indexed, and permanently not stored."""
+
+
+def require_entry(record: LogRecord | RecordHeader, ledger_id: LedgerId, entry_id: int) -> None:
+    """Raise CorruptRecord unless a record that the index points to contains this entry."""
+    if record.ledger_id != ledger_id or entry_id not in record.entry_ids:
+        raise CorruptRecord(f"the index points to the wrong record for entry {entry_id}")

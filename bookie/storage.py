@@ -261,13 +261,13 @@ class BookieStorage:
         """
         recent = ledger.recent.get(request.entry_id)
         if recent is not None:
-            known = self._bodies.get(recent, request.entry_id)
+            known = self._bodies.get(recent, ledger.ledger_id, request.entry_id)
         else:
             found = self.index.locate(ledger.ledger_id, request.entry_id, 1, 0)
             if not found:
                 return _NEW
             try:
-                known = self._bodies.get(found[0], request.entry_id)
+                known = self._bodies.get(found[0], ledger.ledger_id, request.entry_id)
             except CorruptRecord as error:
                 _log.warning("replacing a damaged entry: %s", error)
                 return _NEW

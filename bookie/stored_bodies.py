@@ -6,10 +6,9 @@ import asyncio
 from typing import NamedTuple
 
 from bookie.log_files import LogFiles
-from bookie.log_record import LogRecord
+from bookie.log_record import LogRecord, require_entry
 from bookie.record import Location
-from magnetar.errors import CorruptRecord
-from magnetar.ids import EntryId
+from magnetar.ids import EntryId, LedgerId
 
 
 class _Verified(NamedTuple):
@@ -28,12 +27,11 @@ class StoredBodies:
         self._files = files
         self._last: _Verified | None = None
 
-    def get(self, source: LogRecord | Location, entry_id: EntryId) -> bytes:
+    def get(self, source: LogRecord | Location, ledger_id: LedgerId, entry_id: EntryId) -> bytes:
         """Return an entry's body from its record in memory or on disk. Raises CorruptRecord."""
         last = self._last
         _, record, offsets = last if last and last.source == source else self._verify(source)
-        if entry_id not in record.entry_ids:
-            raise CorruptRecord(f"the index points to the wrong record for entry {entry_id}")
+        require_entry(record, ledger_id, entry_id)
         index = entry_id - record.entry_id
         return record.body[offsets[index] : offsets[index + 1]]
 

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from bookie.compaction import Compactor
+from bookie.index import IndexBatch
 from bookie.ledger_state import NodeState
 from bookie.log_files import file_name
 from bookie.record import RECORD_HEADER_BYTES, RecordKind, encode_record_header
@@ -143,6 +144,46 @@ async def test_an_entry_that_is_damaged_between_two_repeats_is_replaced() -> Non
         assert await it.add(request(4, body(4), recovery=True)) is Status.OK
 
         assert await it.bodies(4, 1) == [body(4)]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        pytest.param(group(5, 2), id="other entries"),
+        pytest.param(group(2, 3, OTHER), id="other ledger, same body"),
+        pytest.param(AddRequest.of_entries(OTHER, 4, 3, [b"x"]), id="other ledger, other body"),
+    ],
+)
+async def test_an_entry_whose_index_points_to_the_wrong_record_is_replaced(wrong) -> None:
+    async with harness() as it:
+        await add_groups(it, 5)
+        assert await it.add(wrong) is Status.OK
+        await it.indexed()
+        it.storage.indexer.evict(0)
+        [place] = it.index.locate(wrong.ledger_id, wrong.entry_id, 1, 0)
+        it.index.write(IndexBatch(locations=[(LEDGER, 4, place)]))
+        assert (await it.read(4, 1)).status is Status.UNKNOWN
+
+        assert await it.add(request(4, body(4), recovery=True)) is Status.OK
+
+        await it.indexed()
+        it.storage.indexer.evict(0)
+        assert await it.bodies(4, 1) == [body(4)]
+        assert await it.bodies(0, 5) == [*map(body, range(5))]
+
+
+async def test_the_last_add_confirmed_is_not_taken_from_the_wrong_record() -> None:
+    async with harness() as it:
+        await add_groups(it, 5)
+        assert await it.add(request(100, ledger=OTHER, lac=99)) is Status.OK
+        await it.indexed()
+        [place] = it.index.locate(OTHER, 100, 1, 0)
+        it.index.write(IndexBatch(locations=[(LEDGER, 4, place)]))
+
+        await it.crash()
+
+        reply = await it.read_lac()
+        assert (reply.status, reply.last_add_confirmed) == (Status.OK, -1)
 
 
 async def test_a_fenced_or_damaged_group_is_refused_whole() -> None:
