@@ -296,7 +296,17 @@ class OffloadWatch:
         if not (marker := self._stored(paths.OBJECT_STORE, decode_object_store)):
             return
         needed = {*self._named(), *self._inherited, f"{marker.folder}/{marker.marker}"}
+        if self._may_have_unclaimed(marker.folder):
+            needed.update(key for key in keys if "/marker-" in key)
         for key in filter(self.service.objects.__contains__, keys):
             is_own = key.startswith(marker.folder) and self._is_of_this_generation(key)
             if is_own and key not in needed:
                 yield f"O3 {key} is left over"
+
+    def _may_have_unclaimed(self, folder: str) -> bool:
+        """Return whether an object from before the last restore belongs to no topic (O8)."""
+        listed = {str(info.ledger_id) for topic in self._topics() for info in topic.ledgers}
+        return any(
+            key.startswith(f"{folder}/ledgers/") and key.split("/")[2] not in listed
+            for key in self._inherited & self.service.objects.keys()
+        )

@@ -409,3 +409,18 @@ async def test_a_search_outlives_a_reader_that_does_not_wait(made, monkeypatch):
         await topic.log.managed.read(topic.log.managed.first_position, 1, 1)
     made.object_store.responding.set()
     await until(lambda: tiers(topic)[0] == "store")
+
+
+async def test_an_unrecorded_marker_stays_as_long_as_objects_are_unclaimed(made):
+    backup, ledger_ids = await newer_than_backup(made)
+    await restore(made, backup, is_noticed=False)
+    node, objects = await with_store(made), made.object_store.objects
+    [marker] = [key for key in objects if "/marker-" in key]
+    objects[unrecorded := f"{marker}0"] = objects[marker]
+
+    await sweep(node)
+    assert await with_objects(node) == ledger_ids and unrecorded in objects
+
+    await administration(node).drop(ledger_ids)
+    await sweep(node)
+    assert [*objects] == [marker]
