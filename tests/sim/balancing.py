@@ -15,7 +15,7 @@ from magnetar.entry import encode_batch
 from magnetar.errors import ConnectionFailed, MagnetarError
 from metadata.brokers import BrokerRegistration
 from metadata.ledgers import LedgerState, decode_ledger
-from metadata.paths import LEDGERS
+from metadata.paths import LEDGERS, RUNNING_BACKUP
 from metadata.topics import Owner, decode_topic
 from tests.sim import messages
 from tests.sim.client_process import OPEN_TIMEOUT_S, Client, Stream
@@ -131,10 +131,21 @@ class HandOffWatch:
         if path.startswith(LEDGERS):
             ledger = decode_ledger(value)
             recovers = ledger.state is LedgerState.IN_RECOVERY
-            if recovers and host not in self._owners[ledger.ledger_id]:
+            if recovers and not self._may_recover(host, ledger.ledger_id):
                 self._fail(f"{host} recovers ledger {ledger.ledger_id} of another broker's topic")
         elif path.startswith("/topics/") and value:
             self._record_written(host, value, topics)
+
+    def _may_recover(self, host: str, ledger_id: int) -> bool:
+        """An owner may, and so may a backup while no broker serves the topic (B1)."""
+        if host in self._owners[ledger_id]:
+            return True
+        return RUNNING_BACKUP in self._world.service.tree.nodes and not any(
+            ledger_id in topic.log.managed.record.every_ledger
+            for process in self._world.broker_processes
+            if process.running and process.broker
+            for topic in process.broker.registry.all()
+        )
 
     def _record_written(self, host: str, value: bytes, topics: dict[str, Topic]) -> None:
         world, record = self._world, decode_topic(value)

@@ -25,6 +25,7 @@ ONCE_FAILED = (
     (880698464, "cluster"),  # repair changes a ledger whose creation is being retried
     (767298307, "cluster"),  # repair recovers a new ledger while it is added to its topic
     (767298614, "cluster"),  # the only allowed delivery is sent on a connection that breaks
+    (27010651, "cluster"),  # a backup recovers a ledger of a topic that another broker is loading
     (285879735, "log"),  # a bookie reads the registrations from a metadata server that lags
     (674947242, "log"),  # a power cut is due just after the faults have ended
     (432036190, "sites"),  # a broker loads a topic before it sees its own registration
