@@ -55,6 +55,8 @@ async def leave_backlog(client, count: int) -> None:
 async def test_a_dead_consumers_backlog_is_reported_once_and_loads_nothing(cluster, partitions):
     async with client_of(cluster) as client:
         await client.admin.topics.create(TOPIC, partitions=partitions)
+        # Otherwise the next scan loads the topic for retention.
+        await client.admin.policies.set({"retention_minutes": -1}, topic=TOPIC)
         await leave_backlog(client, 7)
 
         for killed in (None, "broker-1"):
