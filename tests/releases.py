@@ -7,7 +7,7 @@ from pathlib import Path
 
 from demo.cluster import ROOT
 
-COMMITS = {"0.2.0": "01a0faf", "0.3.0": "946a2738"}
+COMMITS = {"0.2.0": "01a0faf", "0.3.0": "946a2738", "0.4.0": "7faedef1"}
 
 
 def unpack(version: str, folder: Path) -> dict[str, str]:

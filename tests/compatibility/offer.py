@@ -12,11 +12,13 @@ import enum
 import importlib
 import inspect
 import json
+import pkgutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import magnetar.admin
 from broker.protocols.http.rest.routes import ROUTES
 from server.configuration import PROCESSES
 from tests.compatibility.metrics import metrics
@@ -25,28 +27,8 @@ MODULES = (
     "magnetar",
     "magnetar.sync",
     "magnetar.errors",
-    "magnetar.admin.admin",
-    "magnetar.admin.cluster",
-    "magnetar.admin.messages",
-    "magnetar.admin.schedule",
-    "magnetar.admin.schedule_values",
-    "magnetar.admin.subscriptions",
-    "magnetar.admin.tenants",
-    "magnetar.admin.topic_values",
-    "magnetar.admin.topics",
-    "magnetar.admin.users",
-    "magnetar.admin.values",
-    "magnetar.admin.access",
-    "magnetar.admin.clusters",
-    "magnetar.admin.ledgers",
-    "magnetar.admin.permissions",
     "magnetar.identity",
     "magnetar.tracing",
-    "magnetar.admin.exchange_values",
-    "magnetar.admin.exchanges",
-    "magnetar.admin.inspection_values",
-    "magnetar.admin.queues",
-    "magnetar.admin.schemas",
     "magnetar.authorization",
     "magnetar.many_topics.multi_topic_reader",
     "magnetar.mqtt_filters",
@@ -55,13 +37,30 @@ MODULES = (
     "magnetar.schema_info",
     "magnetar.testing",
 )
+INTERNAL_TO_ADMIN = (
+    "any_broker",
+    "backlog_rows",
+    "codec",
+    "policy_text",
+    "topology_pages",
+    "transport",
+)
+"""Every other module of `magnetar.admin` is public, so a new subject cannot be forgotten."""
 SPECIAL = ("__init__", "__aenter__", "__enter__", "__aiter__", "__iter__", "__await__")
+
+
+def admin_modules() -> list[str]:
+    return [
+        f"magnetar.admin.{module.name}"
+        for module in pkgutil.iter_modules(magnetar.admin.__path__)
+        if module.name not in INTERNAL_TO_ADMIN
+    ]
 
 
 def python_names() -> dict[str, Any]:
     """Return each public name with its parameters or base classes, or with None."""
     found: dict[str, Any] = {}
-    for path in MODULES:
+    for path in (*MODULES, *admin_modules()):
         module = importlib.import_module(path)
         names = getattr(module, "__all__", None) or [
             name

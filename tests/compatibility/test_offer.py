@@ -46,6 +46,13 @@ MADE_BY_THE_SDK = (
     "MultiTopicReader",
     "TableView",
     "Transaction",
+    "Acls",
+    "Backups",
+    "Connections",
+    "Devices",
+    "Groups",
+    "Transactions",
+    "Users",
 )
 """Nobody else calls their constructors."""
 RAISED_DEFAULTS = {"kafka.max_request_bytes": 32 << 20, "mqtt.max_subscriptions": 10_000}

@@ -17,7 +17,8 @@ from tests.broker.protocols.pulsar.cluster import BATCHED, new_topic, running_cl
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.parametrize(
-        ("revision", "version"), [("01a0faf", "0.2.0"), ("946a2738", "0.3.0.dev0")]
+        ("revision", "version"),
+        [("01a0faf", "0.2.0"), ("946a2738", "0.3.0.dev0"), ("7faedef1", "0.4.0")],
     ),
 ]
 

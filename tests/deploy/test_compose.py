@@ -16,7 +16,7 @@ from tests.deploy.compose_file import COMPOSE, DEPLOY
 from tests.deploy.project import Project, build_images, output_of
 
 RELEASE = "558ad10"
-LAST_RELEASE = "946a2738"
+LAST_RELEASE = "7faedef1"
 LOGIN = "--metadata-credentials=/secrets/metadata.login"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]

@@ -17,7 +17,7 @@ from demo.cluster import ROOT, ProcessCluster
 from magnetar import __version__, sync
 from magnetar.cli.server_packages import SERVER_PACKAGES
 
-LAST_RELEASE: Final = ("0.3.0", "946a2738")
+LAST_RELEASE: Final = ("0.4.0", "7faedef1")
 WITH_CLIENT: Final = {
     "magnetar": "",
     "kafka": " with Kafka's client",

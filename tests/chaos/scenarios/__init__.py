@@ -13,7 +13,7 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "946a27381cdfa6b80dbe6bb0349a360fcbf91957"
+RELEASE: Final = "7faedef18b883db3b09e9b6d35ffecd684f10718"
 """The previous release, 0.3.0."""
 
 

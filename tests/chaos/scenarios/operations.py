@@ -148,10 +148,6 @@ async def mixed_releases(site: Site) -> None:
         versions = {await _version(node) for node in nodes}
         require(len(versions) == 2, f"the servers were to run two releases, not {versions}")
     await site.random.choice((kill_owner, kill_owner, kill_bookies, power_loss))(site)
-    # 0.3 can leave a ledger open with too few bookies, if the others return while it is created.
-    for broker in site.brokers:
-        if broker.tree != ROOT:
-            await restart(site, broker)
 
 
 async def _version(node: Node) -> str:
