@@ -9,8 +9,10 @@ from xml.etree import ElementTree
 import pytest
 
 from demo.cluster import ROOT
+from tests.chaos.scenarios import RELEASE
 from tests.deploy.project import engine_problem
 from tests.programs import MISSING
+from tests.releases import skip_without_git
 from tests.zookeeper_server import missing_for_zookeeper
 
 pytestmark = [
@@ -59,6 +61,8 @@ def test_a_run_in_which_one_message_misses_the_other_site_fails(tmp_path):
 @pytest.mark.alone
 @pytest.mark.timeout(3_600)
 def test_all_scenarios_pass_as_processes(tmp_path):
+    skip_without_git(RELEASE)
+
     done = chaos(tmp_path, "--form=processes")
 
     if done.stdout.startswith("cannot create namespaces"):

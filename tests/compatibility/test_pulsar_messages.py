@@ -13,6 +13,7 @@ import pulsar
 import pytest
 
 from tests.broker.protocols.pulsar.cluster import BATCHED, new_topic, running_cluster
+from tests.releases import extract
 
 pytestmark = [
     pytest.mark.slow,
@@ -22,7 +23,6 @@ pytestmark = [
     ),
 ]
 
-ROOT = Path(__file__).resolve().parents[2]
 PROGRAM = """
 import json, sys
 import magnetar, magnetar.sync
@@ -38,8 +38,7 @@ print(json.dumps([magnetar.__version__, *found]))
 
 
 def read_with_old_sdk(folder: Path, revision: str, cluster, topic: str, count: int) -> list:
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", revision, "client"])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    extract(revision, folder, "client")
     url = f"magnetar://{cluster.nodes[0].address}"
     output = subprocess.check_output(
         [sys.executable, "-c", PROGRAM, url, topic, str(count)],

@@ -13,6 +13,7 @@ import pytest
 
 from tests.deploy.compose_file import DEPLOY
 from tests.programs import needs
+from tests.releases import git
 
 
 def program(folder, name, text):
@@ -129,10 +130,7 @@ def test_a_jar_with_another_checksum_is_refused_and_changes_nothing(tmp_path):
     assert os.listdir(jars) == ["new.jar"]
 
 
-@needs("git")
 def test_scripts_keep_their_line_ends_in_any_checkout():
-    shown = subprocess.check_output(
-        ["git", "check-attr", "eol", "image/probe", "../scripts/setup"], cwd=DEPLOY, text=True
-    )
+    shown = git("check-attr", "eol", "deploy/image/probe", "scripts/setup").decode()
 
     assert shown.count("eol: lf") == 2

@@ -11,6 +11,7 @@ import pytest
 
 from tests.conftest import REPOSITORY
 from tests.installation.environment import INSTALLING_LIMIT_S
+from tests.programs import find, skip_for
 
 NOT_COMMITTED = shutil.ignore_patterns(
     ".git", ".*cache*", ".venv", ".hypothesis", "__pycache__", "build", "dist", "*.egg-info"
@@ -20,6 +21,8 @@ NOT_COMMITTED = shutil.ignore_patterns(
 @pytest.fixture(scope="session")
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A git repository with this tree as it is."""
+    if not find("git"):
+        skip_for("git")
     place = tmp_path_factory.mktemp("clone") / "magnetar.git"
     shutil.copytree(REPOSITORY, place, ignore=NOT_COMMITTED)
     author = ("-c", "user.name=Test", "-c", "user.email=test@example.com")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import subprocess
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -18,6 +17,7 @@ from tests.chaos.cluster import SESSION_TIMEOUT_S, Layout, Role
 from tests.chaos.forms.local.node import LocalNode, execute, importing
 from tests.chaos.probes import until_ready
 from tests.chaos.waiting import require
+from tests.releases import extract, missing_for_git
 from tests.zookeeper_server import CLASS_PATH, TICK_MS, missing_for_zookeeper
 
 
@@ -117,10 +117,9 @@ class LocalCluster:
 
 
 async def _install(commit: str, folder: Path) -> Path:
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
-    require(archive.returncode == 0, f"commit {commit} is missing; use a complete Git clone")
-    folder.mkdir()
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder, check=True)
+    missing = missing_for_git(commit)  # `make chaos` runs without pytest, so it cannot skip
+    require(not missing, f"cannot read commit {commit} without {missing}")
+    extract(commit, folder)
     installed = folder / "installed"
     projects = [str(one) for one in (folder, folder / "client") if any(one.glob("pyproject.toml"))]
     status, output = await execute(
