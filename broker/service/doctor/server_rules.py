@@ -1,4 +1,8 @@
-"""Finds the problems of brokers, bookies, ledgers and peer clusters."""
+"""Finds the problems of brokers, bookies, ledgers and peer clusters.
+
+A broker cannot know whether systemd, Compose or Kubernetes runs another server. So a remedy says in
+words what to start, and its command shows the state of the servers.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ from metadata.replication_lag import PeerLag
 _FEWER_COPIES: Final = "its messages have one copy fewer"
 _OFFLOADING: Final = "; if its disk is full, offloading old messages to an object store frees it"
 _LIST_BOOKIES: Final = magnetar("admin bookies list")
+_LIST_BROKERS: Final = magnetar("admin brokers list")
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +125,7 @@ def _of_connections(brokers: Sequence[BrokerRegistration], roster: Roster) -> It
                 f"bookie {bookie} does not respond to any broker",
                 "topics get fewer copies, or their producers wait",
                 "restart it, or repair the network",
-                "systemctl restart magnetar-bookie",
+                _LIST_BOOKIES,
             )
     for broker in brokers:
         if missed := [one for one in broker.unreachable_bookies if one in reachable]:
@@ -203,7 +208,7 @@ def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
             f"bookie {bookie} is down",
             f"{_FEWER_COPIES} until they are copied to another bookie",
             f"start it, or, if it is gone permanently, run `{retire}`",
-            "systemctl start magnetar-bookie",
+            _LIST_BOOKIES,
         )
     elif running.read_only:
         yield Finding(
@@ -254,7 +259,7 @@ def of_brokers(
                 f"broker {name} does not respond at {broker.address}",
                 "its topics wait until another broker takes them over",
                 "restart it, or repair the network",
-                "systemctl restart magnetar-broker",
+                _LIST_BROKERS,
             )
         elif broker.draining:
             yield Finding(
@@ -272,7 +277,7 @@ def of_brokers(
             f"broker {broker.broker_id} has been down for {duration((now_ms - time_ms) / 1000)}",
             "the other brokers serve its topics",
             f"start it again at {broker.address.host}; its log says why it ended",
-            "systemctl start magnetar-broker",
+            _LIST_BROKERS,
         )
 
 
@@ -297,7 +302,7 @@ def metadata_unavailable(problem: str) -> Finding:
         problem,
         "no topic can be loaded or moved, and nothing else was checked",
         "start ZooKeeper; more than half of its servers must run",
-        "systemctl start zookeeper",
+        magnetar("doctor"),
     )
 
 

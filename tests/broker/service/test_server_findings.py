@@ -1,0 +1,31 @@
+"""Doctor's advice about servers holds under systemd, Compose and Kubernetes."""
+
+from broker.service.doctor.findings import Code
+from broker.service.doctor.server_rules import Servers, metadata_unavailable, of_brokers, of_servers
+from broker.service.monitoring.departures import Departure
+from ledger.repair.roster import Roster
+from magnetar.runtime.network import Address
+from metadata.bookies import BookieRegistration
+from metadata.brokers import BrokerRegistration
+
+
+def test_the_commands_for_failed_servers_need_no_particular_supervisor():
+    address = Address("host", 1)
+    brokers = [BrokerRegistration(x, "", address, unreachable_bookies=("hung",)) for x in "ab"]
+    roster = Roster({"hung": BookieRegistration("hung", address, None)})
+    gone = Departure(BrokerRegistration("c", "", address), 0)
+
+    findings = [
+        *of_servers(Servers(brokers, ["hung", "down"], roster, None, 0)),
+        *of_brokers(brokers, ["a"], (), [gone], 1_000),
+        metadata_unavailable("the metadata store is down"),
+    ]
+
+    assert {one.code: one.command for one in findings} == {
+        Code.BOOKIES_UNREACHABLE: "magnetar admin bookies list",
+        Code.BOOKIE_DOWN: "magnetar admin bookies list",
+        Code.BROKER_UNRESPONSIVE: "magnetar admin brokers list",
+        Code.BROKER_DOWN: "magnetar admin brokers list",
+        Code.METADATA_UNAVAILABLE: "magnetar doctor",
+    }
+    assert all("start" in one.remedy for one in findings)
