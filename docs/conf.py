@@ -23,7 +23,7 @@ release = __version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 
 root_doc = "README"
-include_patterns = ["*.md", "client/README.md", "deploy/README.md", "docs/**"]
+include_patterns = ["*.md", "client/README.md", "deploy/*.md", "docs/**"]
 exclude_patterns = [".*", "build", "env", "docs/conf.py"]
 myst_heading_anchors = 4
 smartquotes = False  # they would turn the two hyphens of an option into a dash

@@ -1,6 +1,8 @@
 # The images built by `make images`. Push them to a registry that the cluster can reach.
 image:
   registry: ""
+  name: magnetar
+  zookeeperName: magnetar-zookeeper
   tag: "" # if empty, the chart's appVersion, so that an upgrade of the chart replaces the pods
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -21,11 +23,27 @@ superuser: admin
 # Set it when you deploy the output of `helm template` (as Argo CD does), which generates new secrets each time.
 existingSecret: ""
 
-# A Secret with tls.crt, tls.key and ca.crt turns on TLS for brokers and bookies. See ../README.md.
+# A Secret with tls.crt, tls.key and ca.crt turns on TLS for brokers and bookies. See ../kubernetes.md.
 tlsSecret: ""
 
-# required: no two pods of a kind share a node. preferred: they may, for small test clusters.
+# required: no two pods of a kind share a node. preferred: they may, as in values-small.yaml.
 antiAffinity: required
+
+# AlwaysAllow lets a node drain evict pods that are not ready. With IfHealthyBudget, two such pods of a kind block it.
+unhealthyPodEvictionPolicy: AlwaysAllow
+
+# The Service in front of all brokers. It has the client port, the HTTP port, and the protocols that are on.
+service:
+  type: "" # ClusterIP, NodePort or LoadBalancer; if empty, it is left to Kubernetes, whose default is ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: [] # only for the type LoadBalancer
+
+# An Ingress for the brokers' HTTP port, which has the console and the REST API. Off while host is empty.
+ingress:
+  host: ""
+  className: ""
+  annotations: {}
+  tlsSecret: "" # a Secret with the certificate for host
 
 # Only the cluster's own pods reach ZooKeeper and the data port of the bookies.
 networkPolicy: true
@@ -89,7 +107,11 @@ podMonitor:
 #   volumeMounts: [{ name: authority, mountPath: /authority }]
 #   topologySpreadConstraints: # labelSelector defaults to the pods of the same kind
 #     - { topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: DoNotSchedule }
-# To change `storage` later, see ../README.md.
+#   podLabels: { team: data } # they cannot replace the chart's labels
+# The probes take these fields, shown with their defaults:
+#   startupProbe: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 360 }
+#   livenessProbe: { periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 12 }
+# To change `storage` later, see ../kubernetes.md.
 zookeeper:
   replicas: 3 # cannot be changed later
   storage: { size: 10Gi, className: "" }
@@ -99,7 +121,11 @@ zookeeper:
   nodeSelector: {}
   tolerations: []
   topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
+  startupProbe: {}
+  livenessProbe: {}
   env: []
   volumes: []
   volumeMounts: []
@@ -114,13 +140,18 @@ bookie:
   nodeSelector: {}
   tolerations: []
   topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
+  startupProbe: {}
+  livenessProbe: {}
   env: []
   volumes: []
   volumeMounts: []
 
 broker:
   replicas: 2
+  keepScale: false # if true, an upgrade keeps the running number of brokers, unless that or `replicas` is 0
   options: []
   resources:
     requests: { cpu: "1", memory: 2Gi }
@@ -128,7 +159,11 @@ broker:
   nodeSelector: {}
   tolerations: []
   topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
+  startupProbe: {}
+  livenessProbe: {}
   env: []
   volumes: []
   volumeMounts: []

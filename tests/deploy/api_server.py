@@ -16,7 +16,7 @@ KINDS = {
     "v1": {"services": "Service", "secrets": "Secret", "serviceaccounts": "ServiceAccount"},
     "apps/v1": {"statefulsets": "StatefulSet"},
     "policy/v1": {"poddisruptionbudgets": "PodDisruptionBudget"},
-    "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy"},
+    "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy", "ingresses": "Ingress"},
     "monitoring.coreos.com/v1": {"podmonitors": "PodMonitor"},
 }
 

@@ -38,8 +38,8 @@ def as_compose_file(objects: list[Object], namespace: str, secrets: Path) -> Obj
                 },
             }
     for spec in (one["spec"] for one in of_kind(objects, "Service")):
-        if spec.get("type") == "NodePort":
-            services[spec["selector"]["statefulset.kubernetes.io/pod-name"]]["ports"] = [
+        if pod := spec["selector"].get("statefulset.kubernetes.io/pod-name"):
+            services[pod]["ports"] = [
                 f"127.0.0.1:{port['nodePort']}:{port['port']}" for port in spec["ports"]
             ]
     return {"services": services}

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+import shutil
+import socket
+import subprocess
 from base64 import b64decode
 from pathlib import Path
 
@@ -21,6 +24,7 @@ from tests.deploy.pods import Object, as_compose_file, of_kind
 from tests.deploy.project import Project, output_of
 from tests.deploy.test_image_scripts import program, run
 from tests.programs import needs
+from tests.releases import COMMITS, extract
 
 CHART = DEPLOY / "helm"
 EVERYTHING = (
@@ -30,6 +34,12 @@ EVERYTHING = (
     "objectStore.url=s3://b/p,objectStore.endpoint=https://s3.example.com,objectStore.region=eu,"
     "objectStore.credentialsSecret=keys,backupStore.existingClaim=shared,"
     "brokerServiceAccount.annotations.role=arn,"
+    "service.type=LoadBalancer,service.annotations.scheme=internal,"
+    "service.loadBalancerSourceRanges={10.0.0.0/8},ingress.host=console.example.com,"
+    "ingress.className=nginx,ingress.tlsSecret=web,ingress.annotations.issuer=own,"
+    "image.name=team/server,image.zookeeperName=team/keeper,broker.podLabels.team=data,"
+    "broker.priorityClassName=high,bookie.startupProbe.failureThreshold=999,"
+    "zookeeper.livenessProbe.timeoutSeconds=9,unhealthyPodEvictionPolicy=IfHealthyBudget,"
     "bookie.storage.className=fast,broker.options={--log-format=json},zookeeper.replicas=5,"
     "bookie.nodeSelector.disk=ssd,bookie.tolerations[0].operator=Exists,"
     "pulsarPort=6655,listenHost=::,runAsUser=auto,superuser=root,zookeeper.podAnnotations.team=data,"
@@ -39,12 +49,15 @@ EVERYTHING = (
     "bookie.topologySpreadConstraints[0].topologyKey=zone,"
     "bookie.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule"
 )
+SMALL = f"--values={CHART / 'values-small.yaml'}"
 
 pytestmark = [pytest.mark.slow, needs("helm")]
 
 
-def render(values: str) -> list[Object]:
-    text = output_of("helm", "template", "demo", CHART, "--namespace=space", f"--set={values}")
+def render(values: str, *options: str, chart: Path = CHART) -> list[Object]:
+    text = output_of(
+        "helm", "template", "demo", chart, "--namespace=space", f"--set={values}", *options
+    )
     return [one for one in yaml.safe_load_all(text) if one]
 
 
@@ -116,12 +129,14 @@ def test_only_new_releases_restrict_access_unasked(options: str, restricted: boo
         assert text.count(option) == (2 if restricted else 0)
 
 
-@pytest.mark.parametrize("values", ["", EVERYTHING], ids=["defaults", "everything"])
-def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
+@pytest.mark.parametrize(
+    "option", ["--set=", f"--set={EVERYTHING}", SMALL], ids=["defaults", "everything", "small"]
+)
+def test_the_objects_match_the_schemas_of_kubernetes(option: str) -> None:
     from kubernetes_validate import validate
 
-    output_of("helm", "lint", "--strict", CHART, f"--set={values}")
-    objects = render(values)
+    output_of("helm", "lint", "--strict", CHART, option)
+    objects = render("", option)
 
     assert len(of_kind(objects, "StatefulSet")) == 3
     for one in objects:
@@ -137,6 +152,11 @@ def test_the_objects_match_the_schemas_of_kubernetes(values: str) -> None:
         "broker.replica=3",
         "brokers=3",
         "runAsUser=0",
+        "service.type=ExternalName",
+        "ingress.host=https://example.com",
+        "bookie.keepScale=true",
+        "bookie.startupProbe.failureThreshold=0",
+        "bookie.livenessProbe.period=1",
         "broker.env[0].value=nameless",
         "objectStore.url=/not/shared",
         "objectStore.url=s3://id:secret@bucket",
@@ -188,6 +208,9 @@ def test_values_reach_the_pods_of_their_role_only() -> None:
     assert {"name": "ca", "mountPath": "/ca"} in broker["volumeMounts"]
     assert {"name": "ca", "configMap": {"name": "ca"}} in pods["broker"]["spec"]["volumes"]
     assert pods["zookeeper"]["metadata"]["annotations"] == {"team": "data"}
+    assert pods["broker"]["spec"]["priorityClassName"] == "high"
+    assert "priorityClassName" not in pods["bookie"]["spec"]
+    assert [one["startupProbe"]["failureThreshold"] for one in (broker, bookie)] == [360, 999]
     assert spread["labelSelector"] == {"matchLabels": pods["bookie"]["metadata"]["labels"]}
     for container in (broker, bookie):
         assert {"--host=::", "--superuser=root"} <= {*container["args"]}
@@ -273,15 +296,115 @@ def test_values_that_an_older_release_lacks_have_their_defaults() -> None:
     assert pods_of(",".join(f"{name}=null" for name in missing)) == pods_of("")
 
 
-def upgrade(running: list[Object], values: str, folder: Path) -> None:
+@pytest.mark.parametrize("added", ["", "ingress.host=a.example.com,service.type=NodePort"])
+def test_the_reused_values_of_an_earlier_release_give_the_defaults(
+    added: str, tmp_path: Path
+) -> None:
+    """`--reuse-values` replaces the chart's values.yaml with that of the running release."""
+    extract(COMMITS["0.4.0"], tmp_path, "deploy/helm/values.yaml")
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    shutil.copy(tmp_path / "deploy/helm/values.yaml", chart)
+    values = f"existingSecret=own,{added}"
+
+    assert render(values, chart=chart) == render(values)
+
+
+def test_the_small_cluster_requests_what_its_page_says() -> None:
+    groups = [one["spec"] for one in of_kind(render("", SMALL), "StatefulSet")]
+    requests = [
+        part["resources"]["requests"]
+        for one in groups
+        for part in one["template"]["spec"]["containers"]
+        + [claim["spec"] for claim in one.get("volumeClaimTemplates", [])]
+        for _ in range(one["replicas"])
+    ]
+
+    for name, total, unit in [("cpu", 500, "m"), ("memory", 1280, "Mi"), ("storage", 7, "Gi")]:
+        assert sum(int(one.get(name, "0").removesuffix(unit)) for one in requests) == total
+    assert "requiredDuringScheduling" not in str(groups)
+
+
+def test_the_service_and_the_ingress_are_exposed_only_on_request() -> None:
+    objects = render(EVERYTHING)
+    [ingress] = of_kind(objects, "Ingress")
+    [rule] = ingress["spec"]["rules"]
+    backend = rule["http"]["paths"][0]["backend"]["service"]
+    [service] = (x for x in of_kind(objects, "Service") if x["metadata"]["name"] == backend["name"])
+
+    assert backend["port"] | {"port": 8080, "targetPort": "http"} in service["spec"]["ports"]
+    assert ingress["spec"]["tls"] == [{"hosts": [rule["host"]], "secretName": "web"}]
+    assert ingress["spec"]["ingressClassName"] == "nginx"
+    assert ingress["metadata"]["annotations"] == {"issuer": "own"}
+    assert service["spec"]["type"] == "LoadBalancer"
+    assert service["spec"]["loadBalancerSourceRanges"] == ["10.0.0.0/8"]
+    assert service["metadata"]["annotations"] == {"scheme": "internal"}
+    assert not re.search("'kind': 'Ingress'|LoadBalancer|NodePort", str(render("")))
+
+
+def test_every_container_has_the_chosen_image_and_says_what_to_run() -> None:
+    for role, pod in pods_of("image.name=a/server,image.zookeeperName=b,image.tag=next").items():
+        for one in pod["spec"]["containers"] + pod["spec"].get("initContainers", []):
+            assert one["image"] == ("b:next" if role == "zookeeper" else "a/server:next")
+            assert one.get("command") or one.get("args")
+
+
+def test_pod_labels_do_not_replace_those_of_the_selector() -> None:
+    values = r"broker.podLabels.team=data,broker.podLabels.app\.kubernetes\.io/name=other"
+
+    usual, labels = (pods_of(one)["broker"]["metadata"]["labels"] for one in ("", values))
+
+    assert labels == usual | {"team": "data"}
+
+
+def test_failing_pods_do_not_block_the_drain_of_a_node() -> None:
+    budgets = of_kind(render(""), "PodDisruptionBudget")
+
+    assert [one["spec"]["unhealthyPodEvictionPolicy"] for one in budgets] == ["AlwaysAllow"] * 3
+
+
+def test_a_server_may_take_an_hour_to_start_and_hang_for_two_minutes() -> None:
+    for pod in pods_of("").values():
+        probes = (pod["spec"]["containers"][0][x] for x in ("startupProbe", "livenessProbe"))
+        assert [one["periodSeconds"] * one["failureThreshold"] for one in probes] == [3600, 120]
+
+
+def zookeeper_liveness(data: Path, port: int) -> list[str]:
+    command = pods_of("")["zookeeper"]["spec"]["containers"][0]["livenessProbe"]["exec"]["command"]
+    return [one.replace("2181", str(port)).replace("/data", str(data)) for one in command]
+
+
+@pytest.mark.parametrize("has_data", [False, True])
+def test_only_an_empty_zookeeper_is_alive_with_a_closed_port(
+    has_data: bool, tmp_path: Path
+) -> None:
+    if has_data:
+        (tmp_path / "version-2").mkdir()
+    with socket.socket() as closed:
+        closed.bind((LOOPBACK, 0))
+
+        status = subprocess.call(zookeeper_liveness(tmp_path, closed.getsockname()[1]))
+
+    assert (status != 0) == has_data
+
+
+@pytest.mark.parametrize(("reply", "status"), [(b"imok", 0), (b"", 1)])
+def test_a_zookeeper_is_alive_if_it_answers_ruok(reply: bytes, status: int, tmp_path: Path) -> None:
+    (tmp_path / "version-2").mkdir()
+    with (
+        socket.create_server((LOOPBACK, 0)) as server,
+        subprocess.Popen(zookeeper_liveness(tmp_path, server.getsockname()[1])) as probe,
+        server.accept()[0] as link,
+    ):
+        request = link.recv(4)
+        link.sendall(reply)
+
+    assert (request, probe.returncode) == (b"ruok", status)
+
+
+def upgrade(running: list[Object], values: str, folder: Path) -> list[Object]:
     with api_server(of_kind(running, "StatefulSet"), folder) as kubeconfig:
-        output_of(
-            "helm",
-            "template",
-            "demo",
-            CHART,
-            "--namespace=space",
-            f"--set={values}",
+        return render(
+            values,
             "--dry-run=server",
             "--is-upgrade",
             "--disable-openapi-validation",
@@ -323,6 +446,28 @@ def test_a_harmless_upgrade_is_accepted(before: str, after: str, tmp_path: Path)
     upgrade(render(before), after, tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("running", "values", "replicas"),
+    [
+        (5, "", 2),
+        (5, "broker.keepScale=true", 5),
+        (5, "broker.keepScale=true,broker.replicas=0", 0),
+        (0, "broker.keepScale=true", 2),
+    ],
+)
+def test_an_upgrade_can_keep_the_number_of_brokers(running, values, replicas, tmp_path) -> None:
+    objects = upgrade(render(f"broker.replicas={running}"), values, tmp_path)
+
+    [group] = (x for x in of_kind(objects, "StatefulSet") if x["metadata"]["name"] == "demo-broker")
+    assert group["spec"]["replicas"] == replicas
+
+
+def test_node_ports_need_a_known_number_of_brokers() -> None:
+    render("broker.keepScale=true")
+    with pytest.raises(AssertionError, match="without node ports"):
+        render("broker.keepScale=true,externalAccess.host=gate")
+
+
 def test_a_disk_can_grow_once_its_stateful_set_is_deleted(tmp_path: Path) -> None:
     left = [one for one in render("") if one["metadata"]["name"] != "demo-bookie"]
 
@@ -360,6 +505,9 @@ def test_the_pods_serve_an_external_client_with_tls(
 
     with Project(tmp_path / "pods.yml").up() as project:
         wait_until(lambda: project.compose("ps").count("(healthy)") == 3 + 3 + 2)
+        [zookeeper] = pods_of("")["zookeeper"]["spec"]["containers"]
+        alive = zookeeper["livenessProbe"]["exec"]["command"]
+        project.compose("exec", "-T", "demo-zookeeper-0", *alive)
         magnetar = "exec", "-T", "demo-broker-0", "magnetar"
         token = project.compose(*magnetar, "token", "create", "admin", "--key=/secrets/token.key")
         # One relay is too few for these streams, so they must go to each owner's listener.

@@ -17,6 +17,7 @@ kind: PodDisruptionBudget
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: {{ .Values.unhealthyPodEvictionPolicy | default "AlwaysAllow" }}
   selector: { matchLabels: {{ $labels }} }
 ---
 apiVersion: apps/v1
@@ -24,7 +25,7 @@ kind: StatefulSet
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 spec:
   serviceName: {{ $name }}
-  replicas: {{ $own.replicas }}
+  replicas: {{ include "magnetar.replicas" . }}
   podManagementPolicy: Parallel
   selector: { matchLabels: {{ $labels }} }
   {{- with $own.storage }}
@@ -39,12 +40,27 @@ spec:
   {{- end }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromYaml $labels) ($own.podLabels | default dict) | toJson }}
       {{- with $own.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
       {{- include "magnetar.pod" . }}
+{{- end }}
+
+{{/*
+With `keepScale`, repeats the running number, which does not conflict with whoever has set it.
+Leaving the field out instead would reset it to 1 while Helm is its only owner.
+*/}}
+{{- define "magnetar.replicas" -}}
+{{- $own := index .Values .role }}
+{{- if and $own.keepScale .Values.externalAccess.host }}
+{{- fail "broker.keepScale would leave added brokers without node ports; turn it off, or remove externalAccess.host" }}
+{{- else if and $own.keepScale $own.replicas }}
+{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.name" .) | dig "spec" "replicas" 0 | default $own.replicas }}
+{{- else }}
+{{- $own.replicas }}
+{{- end }}
 {{- end }}
 
 {{/* The fields of a pod's spec other than its containers, indented for a pod template. */}}
@@ -55,6 +71,9 @@ spec:
       automountServiceAccountToken: false
       {{- with include "magnetar.serviceAccount" . }}
       serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- with $own.priorityClassName }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       terminationGracePeriodSeconds: 60
       securityContext:
@@ -99,7 +118,7 @@ spec:
 {{- define "magnetar.container" -}}
 {{- $own := index .Values .role }}
 {{- $stores := include "magnetar.stores" . | fromJson }}
-{{- $image := ternary "magnetar-zookeeper" "magnetar" (eq .role "zookeeper") -}}
+{{- $image := ternary (.Values.image.zookeeperName | default "magnetar-zookeeper") (.Values.image.name | default "magnetar") (eq .role "zookeeper") -}}
 image: "{{ with .Values.image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $image }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{ toJson $own.resources }}
@@ -130,6 +149,21 @@ both wait for readiness, whereas only upgrades wait for minReadySeconds.
 */}}
 {{- define "magnetar.readiness" -}}
 initialDelaySeconds: 30, periodSeconds: 5
+{{- end }}
+
+{{/* The startup and liveness probes. Takes the role's values as `own`, and the action of both as `check`. */}}
+{{- define "magnetar.liveness" -}}
+{{- $timing := dict "periodSeconds" 10 "timeoutSeconds" 5 -}}
+startupProbe: {{ merge (dict) .check (.own.startupProbe | default dict) $timing (dict "failureThreshold" 360) | toJson }}
+livenessProbe: {{ merge (dict) .check (.own.livenessProbe | default dict) $timing (dict "failureThreshold" 12) | toJson }}
+{{- end }}
+
+{{/*
+ZooKeeper answers `ruok` even without a quorum. Until it has created version-2, start-zookeeper may be waiting
+for the other servers. This does not call `probe`, which lacks the check if image.tag names 0.4.0 or earlier.
+*/}}
+{{- define "magnetar.zookeeperAlive" -}}
+[ ! -d /data/version-2 ] || { exec 3<>/dev/tcp/127.0.0.1/2181 && printf ruok >&3 && read -r -N 4 reply <&3 && [ "$reply" = imok ]; }
 {{- end }}
 
 {{/* Waits for ZooKeeper and initializes the cluster, unless it already exists. */}}
@@ -184,7 +218,7 @@ args:
   {{- range (index .Values .role).options }}
   - {{ quote . }}
   {{- end }}
-livenessProbe: { httpGet: { path: /healthz, port: 8000 }, timeoutSeconds: 5, failureThreshold: 12 }
+{{ include "magnetar.liveness" (dict "own" (index .Values .role) "check" (fromYaml "httpGet: { path: /healthz, port: 8000 }")) }}
 readinessProbe: { httpGet: { path: /readyz, port: 8000 }, timeoutSeconds: 5, {{ include "magnetar.readiness" . }} }
 {{ include "magnetar.container" . }}
 {{- end }}

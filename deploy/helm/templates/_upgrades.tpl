@@ -29,7 +29,7 @@ Refuses an upgrade that would fail halfway or break the cluster, before any obje
 {{- range .running.volumeClaimTemplates }}
 {{- $size := .spec.resources.requests.storage }}
 {{- if ne (include "magnetar.bytes" $size) (include "magnetar.bytes" $wanted.size) }}
-{{- fail (printf "%s.storage.size cannot change from %s to %s in a StatefulSet; set it to %s, or follow 'Grow a disk' in deploy/README.md" $.role $size $wanted.size $size) }}
+{{- fail (printf "%s.storage.size cannot change from %s to %s in a StatefulSet; set it to %s, or follow 'Grow a disk' in deploy/kubernetes.md" $.role $size $wanted.size $size) }}
 {{- end }}
 {{- $class := .spec.storageClassName | default "" }}
 {{- if ne $class ($wanted.className | default "") }}
@@ -48,7 +48,7 @@ Refuses an upgrade that would fail halfway or break the cluster, before any obje
 {{- $wanted := or (not (empty .Values.tlsSecret)) (has $certificate $options) }}
 {{- $permissive := regexMatch "--tls-mode[= ]permissive" (join " " (ternary .container.args $options $had)) }}
 {{- if and (ne $had $wanted) (not $permissive) }}
-{{- fail (printf "tlsSecret cannot turn TLS %s while brokers run; follow 'Turn TLS on or off' in deploy/README.md" (ternary "on" "off" $wanted)) }}
+{{- fail (printf "tlsSecret cannot turn TLS %s while brokers run; follow 'Turn TLS on or off' in deploy/kubernetes.md" (ternary "on" "off" $wanted)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -17,7 +17,7 @@ spec:
   backoffLimit: 8
   template:
     metadata:
-      labels: {{ include "magnetar.labels" $own }}
+      labels: {{ merge (include "magnetar.labels" $own | fromYaml) (.Values.broker.podLabels | default dict) | toJson }}
       {{- with .Values.broker.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}

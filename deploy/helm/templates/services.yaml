@@ -2,8 +2,19 @@
 {{- $protocols := include "magnetar.protocols" . | fromJsonArray }}
 apiVersion: v1
 kind: Service
-metadata: { name: {{ quote .Release.Name }}, labels: {{ $labels }} }
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{ $labels }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
+  {{- with (.Values.service).loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector: {{ $labels }}
   ports: [{ name: grpc, port: 6650 }, { name: http, port: 8080, targetPort: http }{{ range $protocols }}, { name: {{ .name }}, port: {{ .port }} }{{ end }}]
 {{- if .Values.externalAccess.host }}

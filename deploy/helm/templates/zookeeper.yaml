@@ -3,6 +3,9 @@
       containers:
         - name: zookeeper
           ports: [{ name: client, containerPort: 2181 }]
+          command: [start-zookeeper]
+          {{- $check := dict "exec" (dict "command" (list "bash" "-c" (include "magnetar.zookeeperAlive" .))) }}
+          {{- include "magnetar.liveness" (dict "own" .Values.zookeeper "check" $check) | nindent 10 }}
           readinessProbe: { exec: { command: [probe, zookeeper] }, timeoutSeconds: 10, {{ include "magnetar.readiness" . }} }
           {{- include "magnetar.container" . | nindent 10 }}
             - { name: ZOOKEEPER_SERVERS, value: {{ include "magnetar.zookeepers" . | quote }} }
