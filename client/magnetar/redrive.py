@@ -203,6 +203,7 @@ async def _redrive_topic(
     attempts = connections.attempts_for()
     while True:
         attempt = _Attempt(before)
+        reported = calls.unreachable
         try:
             return await attempt.follow(calls, options, max_messages, on_progress)
         except RETRYABLE as error:
@@ -211,7 +212,7 @@ async def _redrive_topic(
                     f"the redrive was interrupted: {error}; at least {attempt.so_far.moved}"
                     " messages were moved; redrive again to continue"
                 ) from error
-            await attempts.failed(error)
+            await attempts.failed(error, again_at_once=calls.unreachable not in ("", reported))
 
 
 class _Attempt:

@@ -22,6 +22,7 @@ Modules, in reading order:
 - `administration`: the `Admin` service
 - `standard_services`: gRPC health checks and reflection
 - `peer_channels`, `probe`: connections to other brokers
+- `cluster_check`: refuses the calls that are meant for another cluster
 - `request_ids`: gives each call an id for the log
 - `plain_clients`: logs the clients that connect without TLS
 """

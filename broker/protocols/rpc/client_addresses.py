@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -40,6 +41,11 @@ class ClientAddresses:
         address = self._address_of(broker)
         # An address that several brokers share is a load balancer's, and may lead to any of them.
         return None if self.listener and len(self._brokers_at(address)) > 1 else address
+
+    def direct(self) -> list[str]:
+        """Return the addresses that lead this client to exactly one broker each."""
+        counts = Counter(map(self._address_of, self.brokers))
+        return [address for address, count in counts.items() if address and count == 1]
 
     def inward(self, address: str) -> str:
         """Convert an address that the client uses to the broker's registered address."""

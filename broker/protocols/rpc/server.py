@@ -9,6 +9,7 @@ import grpc
 from broker.protocols.grpc_tls import server_credentials
 from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.protocols.rpc.administration.service import AdminService
+from broker.protocols.rpc.cluster_check import ClusterCheck
 from broker.protocols.rpc.messaging_service import messaging_handlers
 from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.plain_clients import PlainClientLog
@@ -86,6 +87,7 @@ class GrpcHandler:
             context.broker, context.cluster_id, self._settings.limits.relays, self._open_channel
         )
         self._admin = AdminService(context.administration, context.broker)
+        self._server.add_generic_rpc_handlers([ClusterCheck(context.cluster_id)])
         self._server.add_generic_rpc_handlers(
             [
                 WithRequestIds(handlers, context.broker.random)

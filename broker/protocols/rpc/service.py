@@ -45,6 +45,8 @@ from magnetar.wire.listener_name import LISTENER_VARIABLE
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 
 PROTOCOL_VERSION = 1
+MAX_BROKER_ADDRESSES = 32
+"""In a larger cluster, a HelloReply has a random sample of the brokers."""
 FEATURES = (
     "relay",
     "batch-indexes",
@@ -127,7 +129,7 @@ class BrokerService:
         }
         return grpc.method_handlers_generic_handler(SERVICE, methods)
 
-    async def _hello(self, frame: bytes, _context: Context) -> bytes:
+    async def _hello(self, frame: bytes, context: Context) -> bytes:
         return pb.HelloReply(
             protocol_version=PROTOCOL_VERSION,
             server_version=__version__,
@@ -135,7 +137,23 @@ class BrokerService:
             broker_id=self._broker.settings.broker_id,
             cluster_id=self._cluster_id,
             ready=self._broker.ready,
+            broker_addresses=await self._broker_addresses(frame, context),
         ).SerializeToString()
+
+    async def _broker_addresses(self, frame: bytes, context: Context) -> list[str]:
+        access = self._broker.access
+        try:
+            if not pb.HelloRequest.FromString(frame).list_brokers:
+                return []
+            principal = await principal_of(access, context)
+            if not await access.allows(principal, "cluster.get", Resource()):
+                return []
+        except (DecodeError, MagnetarError):
+            return []
+        addresses = ClientAddresses.of(self._broker.directory.all(), context).direct()
+        if len(addresses) > MAX_BROKER_ADDRESSES:
+            return self._broker.random.sample(addresses, k=MAX_BROKER_ADDRESSES)
+        return addresses
 
     async def _lookup(self, frame: bytes, context: Context) -> bytes:
         addresses = ClientAddresses.of(self._broker.directory.all(), context)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from google.protobuf.message import Message
 
 from magnetar.admin.transport import REPEATABLE, SERVICE
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.links.attempts import Attempts
 from magnetar.links.connection import Connections
-from magnetar.links.stream import LinkLost
+from magnetar.links.stream import LinkLost, responds
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception
@@ -57,25 +59,24 @@ class AnyBroker:
         return failure
 
     async def _try_broker(
-        self, address: str, method: str, frame: bytes, attempts: Attempts
+        self, listed: str, method: str, frame: bytes, attempts: Attempts
     ) -> bytes | MagnetarError:
         connections = self._connections
+        may_repeat = True
         try:
-            channel = await connections.reach(address)
+            async with connections.any_broker(listed) as (address, channel):
+                may_repeat = method in REPEATABLE
+                timeout_s = attempts.limit_s(connections.settings.operation_timeout_s)
+                reply = connections.call_on(
+                    channel, address, f"/{SERVICE}/{method}", frame, timeout_s
+                )
+                if may_repeat:
+                    reply = connections.unless_frozen(
+                        address, reply=reply, responds=partial(responds, channel)
+                    )
+                response = await reply
         except (LinkLost, OperationTimeout) as error:
-            return error
-        try:
-            response = await connections.call_on(
-                channel,
-                address,
-                f"/{SERVICE}/{method}",
-                frame,
-                attempts.limit_s(connections.settings.operation_timeout_s),
-            )
-        except (LinkLost, OperationTimeout) as error:
-            if isinstance(error, LinkLost):
-                connections.forget(address)
-            if method in REPEATABLE:
+            if may_repeat:
                 return error
             raise type(error)(
                 f"the outcome of the call {method} is unknown: {error}; check whether it took"
@@ -86,4 +87,10 @@ class AnyBroker:
         again = reported.code == broker_pb2.NOT_OWNER or (
             reported.code == broker_pb2.UNAVAILABLE and method in REPEATABLE
         )
-        return to_exception(reported) if again else response
+        if again:
+            connections.brokers.failed(address)
+            return to_exception(reported)
+        if reported.code not in (broker_pb2.UNAUTHORIZED, broker_pb2.UNAVAILABLE):
+            connections.brokers.responded(address)
+            await connections.brokers.until_refreshed(address)
+        return response

@@ -28,6 +28,7 @@ class Attempts:
         self._clock = clock
         self._backoff = backoff or Backoff(random)
         self._failure: MagnetarError | None = None
+        self._logged = False
         self.deadline_s = deadline_s
 
     @property
@@ -57,11 +58,14 @@ class Attempts:
             and self._failure is not None
         ):
             raise self._failure from failure
-        first, self._failure = self._failure is None, failure
+        self._failure = failure
         wait_s = 0.0 if again_at_once else self._backoff.next_s()
         if left_s is not None and left_s <= wait_s:
             raise failure
-        if first and isinstance(failure, ConnectionFailed | OperationTimeout):
+        if again_at_once:  # there is another way, such as a relay
+            _log.debug("%s; trying another broker", failure)
+        elif not self._logged and isinstance(failure, ConnectionFailed | OperationTimeout):
+            self._logged = True
             until = "" if left_s is None else f" for {left_s:.0f} s"
             _log.info("%s; trying again%s", failure, until)
         await self._clock.sleep(wait_s)

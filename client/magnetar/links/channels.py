@@ -77,14 +77,21 @@ class Channels:
         if channels is None:
             return None
         if self.certificate_of(channels[0]) != self.certificate():
-            for channel in self._by_address.pop(address):
-                self._retire(channel)
+            self.retire(address)
             return None
         for channel in channels:
             if self._calls[channel] < MAX_CALLS_PER_CONNECTION:
                 return channel
         channels.append(self.open(address))
         return channels[-1]
+
+    def is_connected(self, address: str) -> bool:
+        return any(map(is_ready, self._by_address.get(address, ())))
+
+    def retire(self, address: str) -> None:
+        """Use new channels for further calls to the address. Running calls continue."""
+        for channel in self._by_address.pop(address, ()):
+            self._retire(channel)
 
     def open(self, address: str) -> grpc.aio.Channel:
         """Create a channel, which the caller must pass to `keep` or `close_soon`.
@@ -141,7 +148,7 @@ class Channels:
         broker. Its streams stay open, so that an exclusive producer keeps its access.
         """
         channels = self._by_address.pop(address, [])
-        connected = [one for one in channels if one.get_state() is grpc.ChannelConnectivity.READY]
+        connected = [one for one in channels if is_ready(one)]
         if connected and len(channels) == 1:
             self._retire(connected[0])
         elif connected:
@@ -202,6 +209,11 @@ class Channels:
         if self in _open:
             _open.remove(self)
             await _calls_ended()
+
+
+def is_ready(channel: grpc.aio.Channel) -> bool:
+    """Return whether the channel has a connection. If not, its next call opens one."""
+    return channel.get_state() is grpc.ChannelConnectivity.READY
 
 
 async def _calls_ended() -> None:

@@ -11,12 +11,14 @@ import math
 import os
 import re
 from asyncio import _get_running_loop
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from threading import local
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 from magnetar import request_id
 from magnetar.authentication import Authentication
@@ -31,20 +33,23 @@ from magnetar.errors import (
     NotOwner,
     NotSupported,
     OperationTimeout,
+    Unauthorized,
     WrongEventLoop,
     made_before_fork,
 )
 from magnetar.links.attempts import Attempts
 from magnetar.links.backoff import Backoff
-from magnetar.links.channels import Channels
+from magnetar.links.channels import Channels, is_ready
 from magnetar.links.credential_retries import CredentialRetries, header_of
+from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.multiplexing import MultiplexedCalls, NotMultiplexed
-from magnetar.links.relayed_owners import RelayedOwners
+from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.sites import SiteProvider, Sites
 from magnetar.links.stream import (
     HELLO,
+    LIST_BROKERS,
     SERVICE,
     LinkLost,
     NoBroker,
@@ -55,8 +60,10 @@ from magnetar.links.stream import (
 )
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicLayout, TopicName
 from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
@@ -210,7 +217,19 @@ class Connections:
         self.random = random
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
+        self.brokers = KnownBrokers(
+            url,
+            clock,
+            enabled=not (settings.only_listed or settings.acts_for_callers),
+            is_connected=self._channels.is_connected,
+            probe=self._probe,
+            list_brokers=self._list_brokers,
+        )
+        self._cluster_ids: WeakKeyDictionary[grpc.aio.Channel, str] = WeakKeyDictionary()
+        self._verifying: SharedCalls[grpc.aio.Channel, pb.HelloReply] = SharedCalls()
+        self._replaced_s = dict.fromkeys(url.all_addresses, -math.inf)
         self._relayed_owners = RelayedOwners(clock)
+        self._met_through_proxy = Recent(clock, lifetime_s=math.inf, capacity=MAX_REMEMBERED)
         self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
@@ -390,8 +409,8 @@ class Connections:
             reported_before, unreachable = unreachable, ""
             if isinstance(failure, LinkLost | OperationTimeout) and owner != via:
                 unreachable = owner
-            if owner and isinstance(failure, LinkLost):
-                self.forget(owner)
+            if owner and isinstance(failure, LinkLost | OperationTimeout):
+                self.failed(owner, failure)
             if self._closed:
                 raise failure
             # Reporting an unreachable owner may make another broker take over at once.
@@ -499,17 +518,55 @@ class Connections:
         self._next_watched += 1
         try:
             async with asyncio.timeout(self.settings.attempt_timeout_s):
-                channel = await self.reach(address)
-            return await self.open_response_stream(channel, address, WATCH_TOPICS, frame)
+                async with self.any_broker(address) as (chosen, channel):
+                    return await self.open_response_stream(channel, chosen, WATCH_TOPICS, frame)
         except TimeoutError as error:
             raise self._timeout_error(address) from error
-        except LinkLost:
-            self.forget(address)
+
+    @asynccontextmanager
+    async def any_broker(self, listed: str) -> AsyncIterator[tuple[str, grpc.aio.Channel]]:
+        """Yield the address and channel for one attempt at a request that any broker serves.
+
+        They are those of `listed`, which is in the service URL, or of another broker of its site.
+        A failure of the block is recorded. Raises the same errors as `reach`.
+        """
+        self.enter()
+        address = listed if self.settings.only_listed else await self.brokers.route(listed)
+        try:
+            yield address, await self.reach(address)
+        except asyncio.CancelledError:  # the attempt has timed out
+            self.brokers.failed(address)
             raise
+        except RETRYABLE as error:
+            self.failed(address, error)
+            if address != listed and type(error) in (LinkLost, OperationTimeout):
+                raise type(error)(f"{listed} is unavailable, and so is {error}") from error
+            raise
+
+    async def unless_frozen(
+        self, address: str, reply: Awaitable[bytes], responds: Callable[[float], Awaitable[bool]]
+    ) -> bytes:
+        """Wait for a reply that may take long. Raises OperationTimeout if the broker hangs."""
+        attempt_s = self.settings.attempt_timeout_s
+        replying = asyncio.ensure_future(reply)
+        try:
+            while not (await asyncio.wait([replying], timeout=attempt_s / 4))[0]:
+                checking = asyncio.ensure_future(responds(attempt_s))
+                try:
+                    await asyncio.wait([replying, checking], return_when=asyncio.FIRST_COMPLETED)
+                finally:
+                    checking.cancel()
+                if not replying.done() and (checking.cancelled() or not checking.result()):
+                    raise self._timeout_error(address)
+            return replying.result()
+        finally:
+            replying.cancel()
+            await asyncio.gather(replying, return_exceptions=True)
 
     async def close(self) -> None:
         """Close all connections and their streams."""
         self._closed = True
+        await self.brokers.close()
         await self.sites.close()
         await self._renewals.close()
         await self._multiplexed.close()
@@ -520,10 +577,13 @@ class Connections:
         them.
         """
         settings = replace(self.settings, site_provider=None)
-        return [
+        sites = [
             Connections(ServiceUrl(site, self._url.tls), settings, self.clock, self.random)
             for site in self._url.sites
         ]
+        for one in sites:
+            one.brokers.inherit(self.brokers)
+        return sites
 
     def backoff(self) -> Backoff:
         """Return a new backoff for attempts to reach a broker."""
@@ -565,9 +625,27 @@ class Connections:
             reply.relay = True
         if not reply.here and not reply.relay and reply.owner_address in self._relayed_owners:
             via, reply = await self._look_up(topic, reply.owner_address, must_exist)
+        elif reply.owner_address != unreachable and self._is_lost_behind_proxy(reply):
+            # Its own address may be a black hole, so let the broker check whether it is alive.
+            checked_via, checked = await self._look_up(topic, reply.owner_address, must_exist)
+            if checked.owner_address != reply.owner_address:
+                via = checked_via
+                reply = checked
+                if not reply.here and reply.owner_address in self._relayed_owners:
+                    reply.relay = True
+        if reply.here and via != reply.owner_address and not self.settings.only_listed:
+            self._met_through_proxy.add(reply.owner_address)
         if reply.relay and not reply.here:
             self._relayed_owners.add(reply.owner_address)
         return via, reply
+
+    def _is_lost_behind_proxy(self, reply: pb.LookupReply) -> bool:
+        """Return whether a proxy used to lead to the owner, and now leads to another broker."""
+        return (
+            not reply.here
+            and reply.owner_address in self._met_through_proxy
+            and not self._channels.is_connected(reply.owner_address)
+        )
 
     def _is_unlisted(self, address: str) -> bool:
         return self.settings.only_listed and address not in self._url.addresses
@@ -592,14 +670,15 @@ class Connections:
         first = self.next_seed  # concurrent lookups may change it
         for offset in range(len(addresses)):
             seed = (first + offset) % len(addresses)
-            address = addresses[seed]
-            if address == request.unreachable_address and len(addresses) > 1:
+            listed = addresses[seed]
+            if listed == request.unreachable_address and len(addresses) > 1:
                 continue
             try:
-                frame = await self._call(address, "Lookup", request.SerializeToString())
+                async with self.any_broker(listed) as (address, channel):
+                    frame = await self._call(
+                        channel, address, "Lookup", request.SerializeToString()
+                    )
             except (LinkLost, OperationTimeout) as error:
-                if isinstance(error, LinkLost):
-                    self.forget(address)
                 failure = error
                 continue
             self.next_seed = seed
@@ -608,8 +687,13 @@ class Connections:
                 failure = to_exception(reply.error)
                 if isinstance(failure, ConnectionFailed):  # another broker may be healthy
                     self.next_seed += 1
+                    self.brokers.failed(address)
                 raise failure
             self._was_accepted = True
+            # The address of a relayed owner may be for another listener, or lack TLS.
+            owners = [] if reply.relay else [reply.owner_address]
+            self.brokers.learn(source=address, cluster_id=reply.cluster_id, addresses=owners)
+            self.brokers.responded(address)
             return address, reply
         raise failure
 
@@ -618,10 +702,16 @@ class Connections:
         """The broker addresses of the first cluster (site) in the service URL."""
         return self._url.addresses
 
-    async def _call(self, address: str, name: str, request: bytes) -> bytes:
-        channel = await self.reach(address)
+    async def _call(
+        self,
+        channel: grpc.aio.Channel,
+        address: str,
+        name: str,
+        request: bytes,
+        header: str | None = None,
+    ) -> bytes:
         return await self.call_on(
-            channel, address, SERVICE + name, request, self._lookup_timeout_s()
+            channel, address, SERVICE + name, request, self._lookup_timeout_s(), header
         )
 
     def _lookup_timeout_s(self) -> float:
@@ -646,12 +736,13 @@ class Connections:
             presented[0],
         )
 
-    def _metadata(self, method: str, header: str) -> tuple[tuple[str, str], ...]:
+    def _metadata(self, address: str, method: str, header: str) -> tuple[tuple[str, str], ...]:
         """Return the gRPC headers for a new call."""
         headers = {
             request_id.HEADER: self._request_id(method),
             "authorization": header,
             LISTENER_HEADER: self.settings.listener_name,
+            CLUSTER_ID_HEADER: self.brokers.expected_cluster(address),
         }
         return tuple((name, value) for name, value in headers.items() if value)
 
@@ -681,10 +772,11 @@ class Connections:
                 if header is None:
                     header = await header_of(self.settings.authentication)
                 reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=self._metadata(method, header)
+                    request, timeout=timeout_s, metadata=self._metadata(address, method, header)
                 )
             return reply
         except grpc.aio.AioRpcError as error:
+            self._cluster_ids.pop(channel, None)
             raise translated(error, address) from error
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
@@ -708,7 +800,9 @@ class Connections:
     ) -> Stream:
         with self._channels.call(channel):
             header = await header_of(self.settings.authentication)
-            call = self._start_call(channel, address, begin, self._metadata(method, header))
+            call = self._start_call(
+                channel, address, begin, self._metadata(address, method, header)
+            )
         self._renewals.follow(address, call, (header, self._channels.certificate_of(channel)))
         return Stream(call, address, channel)
 
@@ -741,7 +835,9 @@ class Connections:
             return channel.stream_stream(MULTIPLEX)(**more)
 
         def start_call() -> Stream:
-            call = self._start_call(channel, address, begin, self._metadata(MULTIPLEX, header))
+            call = self._start_call(
+                channel, address, begin, self._metadata(address, MULTIPLEX, header)
+            )
             return Stream(call, address, channel)
 
         stream = self._multiplexed.open(address, presented, start_call, opening, frame)
@@ -782,6 +878,16 @@ class Connections:
                 f"cannot contact {address}: it is not in the service URL, and this client connects"
                 " only to the brokers listed there"
             )
+        while True:
+            channel = await self._channel_to(address)
+            expected = self.brokers.expected_cluster(address)
+            if not expected or (self._cluster_ids.get(channel) == expected and is_ready(channel)):
+                return channel
+            # The channel is new in the pool, or about to reconnect to whoever has the address now.
+            self._cluster_ids.pop(channel, None)
+            await self._verifying.join(channel, partial(self._hello, channel, address))
+
+    async def _channel_to(self, address: str) -> grpc.aio.Channel:
         known = self._channels.known(address)
         if known is not None:
             return known
@@ -791,10 +897,7 @@ class Connections:
     async def _connect(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.open(address)
         try:
-            frame = await self.call_on(
-                channel, address, SERVICE + "Hello", HELLO, self._lookup_timeout_s()
-            )
-            hello = pb.HelloReply.FromString(frame)
+            hello = await self._hello(channel, address)
             if hello.protocol_version < 1:
                 raise NotSupported(f"{address} does not support this client's protocol version")
             self._reached_broker = True
@@ -820,6 +923,56 @@ class Connections:
             self._channels.close_soon(channel)
             raise
         return self._channels.keep(address, channel)
+
+    async def _hello(self, channel: grpc.aio.Channel, address: str) -> pb.HelloReply:
+        """Identify the broker. A remembered address gets no credentials, as it may be reused."""
+        expected = self.brokers.expected_cluster(address)
+        try:
+            frame = await self._call(
+                channel, address, "Hello", HELLO, header="" if expected else None
+            )
+        except (NotSupported, Unauthorized) as error:
+            if expected:
+                raise LinkLost(f"{address}: this is not a broker of the cluster") from error
+            raise
+        hello = pb.HelloReply.FromString(frame)
+        if expected and hello.cluster_id != expected:
+            raise LinkLost(f"{address}: this broker belongs to another cluster")
+        self._cluster_ids[channel] = hello.cluster_id
+        self.brokers.learn(source=address, cluster_id=hello.cluster_id)
+        return hello
+
+    async def _probe(self, address: str) -> None:
+        if not self._channels.is_connected(address):
+            self.forget(address)
+            await self.reach(address)
+            return
+        try:
+            await self._hello(await self.reach(address), address)
+        except (LinkLost, OperationTimeout):
+            self._replace_connections(address)
+            raise
+
+    async def _list_brokers(self, address: str) -> pb.HelloReply:
+        channel = await self.reach(address)
+        return pb.HelloReply.FromString(await self._call(channel, address, "Hello", LIST_BROKERS))
+
+    def failed(self, address: str, error: MagnetarError) -> None:
+        """Record a failed call, so that the next one can take another connection or broker."""
+        self.brokers.failed(address)
+        if isinstance(error, LinkLost):
+            self.forget(address)
+        elif isinstance(error, OperationTimeout) and address in self._replaced_s:
+            # A load balancer may lead a new connection to a broker that is not frozen. The other
+            # calls on the old connection time out too, and must not replace the new one.
+            now_s = self.clock.monotonic_s()
+            if now_s - self._replaced_s[address] >= self._lookup_timeout_s():
+                self._replaced_s[address] = now_s
+                self._replace_connections(address)
+
+    def _replace_connections(self, address: str) -> None:
+        self._channels.retire(address)
+        self._multiplexed.retire(address)
 
     def forget(self, address: str) -> None:
         """Use a new channel to an address after a failed call."""

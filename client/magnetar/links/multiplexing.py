@@ -201,6 +201,11 @@ class MultiplexedCalls:
             call = self._newest[address] = _Call(self, start_call(), presented)
         return call.open(opening, first_frame)
 
+    def retire(self, address: str) -> None:
+        """Use a new call for further streams to the address, unless calls are kept open."""
+        if not self._keep_open:
+            self._newest.pop(address, None)
+
     def keeps(self, call: _Call) -> bool:
         """Return whether a call without streams stays open."""
         is_newest = self._newest.get(call.stream.address) is call

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable
+from contextlib import closing
 from typing import TypeVar
 
 from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
@@ -58,18 +59,22 @@ class OwnerCalls:
     async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes, None]:
         """Send a request once, and yield the response frames."""
         owner = await self._find()
-        channel = await self.connections.reach(owner.address)
-        stream = await self.connections.open_response_stream(
-            channel, owner.address, SERVICE + method, request(owner.relay)
-        )
         try:
-            while True:
-                yield await stream.read()
+            channel = await self.connections.reach(owner.address)
+            stream = await self.connections.open_response_stream(
+                channel, owner.address, SERVICE + method, request(owner.relay)
+            )
+            with closing(stream):
+                while True:
+                    yield await stream.read()
         except RETRYABLE as error:
             self._failed(error)
             raise
-        finally:
-            stream.close()
+
+    @property
+    def unreachable(self) -> str:
+        """The address of the owner that the next lookup reports as unreachable, if any."""
+        return self._unreachable
 
     async def _call_once(self, owner: Owner, method: str, request: Open, timeout_s: float) -> bytes:
         connections, cluster = self.connections, self._cluster
@@ -93,8 +98,8 @@ class OwnerCalls:
         owner, self._owner = self._owner, None
         if owner is None:
             return False
-        if isinstance(error, LinkLost):
-            self.connections.forget(owner.address)
+        if isinstance(error, LinkLost | OperationTimeout):
+            self.connections.failed(owner.address, error)
         if isinstance(error, LinkLost | OperationTimeout) and owner.address != owner.via:
             reported_before, self._unreachable = self._unreachable, owner.address
             return reported_before != owner.address

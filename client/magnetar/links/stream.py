@@ -27,6 +27,9 @@ SERVICE = "/magnetar.v1.Broker/"
 HELLO = pb.HelloRequest(
     protocol_version=PROTOCOL_VERSION, client_version=__version__
 ).SerializeToString()
+LIST_BROKERS = pb.HelloRequest(
+    protocol_version=PROTOCOL_VERSION, client_version=__version__, list_brokers=True
+).SerializeToString()
 
 
 class LinkLost(ConnectionFailed):
@@ -92,6 +95,18 @@ def cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
     return LinkLost(f"{address}: the channel was closed")
 
 
+async def responds(channel: grpc.aio.Channel, within_s: float) -> bool:
+    """Return whether the broker responds to a call without credentials."""
+    try:
+        hello: Any = channel.unary_unary(SERVICE + "Hello")
+        await hello(HELLO, timeout=within_s)
+    except grpc.aio.AioRpcError as error:
+        return isinstance(translated(error, address=""), Unauthorized)  # a proxy wants credentials
+    except grpc.aio.UsageError:
+        return False
+    return True
+
+
 class Stream:
     """A bidirectional stream of frames.
 
@@ -111,12 +126,7 @@ class Stream:
 
     async def broker_responds(self, within_s: float) -> bool:
         """Return whether the broker responds to a separate call on the same connection."""
-        hello: Any = self._channel.unary_unary(SERVICE + "Hello")
-        try:
-            await hello(HELLO, timeout=within_s)
-        except (grpc.aio.AioRpcError, grpc.aio.UsageError):
-            return False
-        return True
+        return await responds(self._channel, within_s)
 
     async def write(self, frame: bytes) -> None:
         """Send a frame, and wait until the transport has accepted it."""

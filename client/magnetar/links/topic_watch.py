@@ -18,7 +18,7 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.links.backoff import Backoff
 from magnetar.links.connection import Connections
 from magnetar.links.keep_alive import watching
-from magnetar.links.stream import LinkLost, Stream
+from magnetar.links.stream import Stream
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
@@ -100,7 +100,11 @@ class WatchStream:
         stream = await self._connections.open_watch(request.namespace, request.SerializeToString())
         try:
             self._stream = stream
-            first = _parsed(await stream.read())
+            frame = await self._connections.unless_frozen(
+                stream.address, reply=stream.read(), responds=stream.broker_responds
+            )
+            first = _parsed(frame)
+            self._connections.brokers.responded(stream.address)
             self._responded = responded = True
             self._credential_retries.succeeded()
             backoff.reset()
@@ -108,9 +112,9 @@ class WatchStream:
             raise await until_one_fails(
                 self._read(stream), *watching(stream, self._connections.clock, first.keep_alive_ms)
             )
-        except LinkLost:
+        except RETRYABLE as error:
             if not responded and not self._reopening:
-                self._connections.forget(stream.address)
+                self._connections.failed(stream.address, error)
             raise
         finally:
             self._stream = None

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from magnetar.errors import NotSupported
 from magnetar.links.connection import Connections
-from magnetar.links.stream import SERVICE, LinkLost
+from magnetar.links.stream import SERVICE
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
@@ -66,8 +66,6 @@ class CoordinatorCalls:
             try:
                 reply = await self._call_at(address, method, frame, attempts.limit_s)
             except RETRYABLE as error:
-                if isinstance(error, LinkLost):
-                    connections.forget(address)
                 seed += 1
                 await attempts.failed(error, again_at_once=seed - first < len(addresses))
             else:
@@ -75,18 +73,22 @@ class CoordinatorCalls:
                 return reply
 
     async def _call_at(
-        self, address: str, method: str, frame: bytes, limit_s: Callable[[float], float]
+        self, listed: str, method: str, frame: bytes, limit_s: Callable[[float], float]
     ) -> pb.TransactionReply:
         connections = self._connections
-        channel = await connections.reach(address)
-        timeout_s = limit_s(connections.settings.attempt_timeout_s)
-        try:
-            reply = await connections.call_on(channel, address, SERVICE + method, frame, timeout_s)
-        except NotSupported as error:
-            raise NotSupported(
-                f"cannot use transactions: {address} runs an older release; upgrade all servers"
-            ) from error
-        return reply_of(reply)
+        async with connections.any_broker(listed) as (address, channel):
+            timeout_s = limit_s(connections.settings.attempt_timeout_s)
+            try:
+                response = await connections.call_on(
+                    channel, address, SERVICE + method, frame, timeout_s
+                )
+            except NotSupported as error:
+                raise NotSupported(
+                    f"cannot use transactions: {address} runs an older release; upgrade all servers"
+                ) from error
+            reply = reply_of(response)
+        connections.brokers.responded(address)
+        return reply
 
 
 def reply_of(frame: bytes) -> pb.TransactionReply:

@@ -214,8 +214,11 @@ class HelloRequest(_message.Message):
     PROTOCOL_VERSION_FIELD_NUMBER: _builtins.int
     CLIENT_VERSION_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    LIST_BROKERS_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     client_version: _builtins.str
+    list_brokers: _builtins.bool
+    """Authenticate this call, and fill HelloReply.broker_addresses."""
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -224,10 +227,11 @@ class HelloRequest(_message.Message):
         protocol_version: _builtins.int = ...,
         client_version: _builtins.str = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
+        list_brokers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_version", b"client_version", "features", b"features", "protocol_version", b"protocol_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_version", b"client_version", "features", b"features", "list_brokers", b"list_brokers", "protocol_version", b"protocol_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -243,6 +247,7 @@ class HelloReply(_message.Message):
     BROKER_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
+    BROKER_ADDRESSES_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     server_version: _builtins.str
     broker_id: _builtins.str
@@ -251,6 +256,14 @@ class HelloReply(_message.Message):
     """The broker is serving and can reach the metadata store."""
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def broker_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Some or all of the running brokers, as host:port for the caller's listener and its use of TLS.
+        Empty if the caller's credentials are refused. Addresses get reused, so compare `cluster_id`
+        before sending credentials there, and repeat it in the header `magnetar-cluster-id` of each
+        call. A broker of another cluster then refuses the call with the status UNAVAILABLE.
+        """
+
     def __init__(
         self,
         *,
@@ -260,10 +273,11 @@ class HelloReply(_message.Message):
         broker_id: _builtins.str = ...,
         cluster_id: _builtins.str = ...,
         ready: _builtins.bool = ...,
+        broker_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "features", b"features", "protocol_version", b"protocol_version", "ready", b"ready", "server_version", b"server_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_addresses", b"broker_addresses", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "features", b"features", "protocol_version", b"protocol_version", "ready", b"ready", "server_version", b"server_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
