@@ -13,6 +13,7 @@ from broker.protocols.kafka.errors import Code
 from magnetar import Client, ConsumerType
 from magnetar.errors import IncompatibleSchema
 from magnetar.runtime.clock import SystemClock
+from server.folder_identity import renew_identity
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
@@ -45,6 +46,7 @@ def written(release: Path) -> dict:
 def start(release: Path, written: dict, monkeypatch):
     """Start the server at a fixed time after the crash, since much of its data can expire."""
     wall_ms = SystemClock.wall_ms
+    renew_identity(release / "protocols")  # an upgrade, although unpacking looks like a restore
 
     def start(after_ms: int = 10_000):
         shift_ms = written["time_ms"] + after_ms - wall_ms(SystemClock())
@@ -155,7 +157,7 @@ async def tables(client: Client) -> dict[str, dict]:
     return found
 
 
-async def test_compacted_topics_lose_nothing_in_a_year(start):
+async def test_compacted_topics_lose_nothing_in_a_year(start, request):
     """Release 0.3.0 applies neither `retention.ms` to compacted values, nor a compaction lag."""
     expected = dict.fromkeys((*COMPACTED, "compact-lag"), TABLE)
     async with start(365 * 24 * HOUR_MS) as server, kafka.connected(server.kafka) as raw:
@@ -166,9 +168,10 @@ async def test_compacted_topics_lose_nothing_in_a_year(start):
             return not (await client.admin.topics.stats("expiring-partition-0")).messages
 
         await eventually(has_retention_run)
-        assert [*(await raw.values("compact-lag")).values()] == [
-            value for _, value in COMPACTED_CHANGES + LATER_CHANGES
-        ]
+        if request.node.callspec.params["release"] == "release-0.3.0":
+            assert [*(await raw.values("compact-lag")).values()] == [
+                value for _, value in COMPACTED_CHANGES + LATER_CHANGES
+            ]
         for topic in COMPACTED:
             await compact(client, topic)
     async with start(366 * 24 * HOUR_MS) as server:
