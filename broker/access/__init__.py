@@ -13,7 +13,7 @@ Modules, in reading order:
 - `authenticator`: verifies credentials through the providers, and caches the results
 - `authorizer`: asks a custom authorization provider, and caches the results
 - `providers`: one verifier for each kind of credentials, such as tokens or passwords
-- `fair_checks`: divides the checks of stored users' passwords between tenants and addresses
+- `fair_checks`: divides the checks of passwords between tenants and clients
 - `signatures`: checks the signatures of access keys
 - `stored_identity`: notices that a logged-in stored user was changed or deleted
 - `wrong_passwords`: a cache of rejected passwords

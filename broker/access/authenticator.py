@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from broker.access.providers import WRONG_PASSWORD
+from broker.access.providers import WRONG_PASSWORD, PasswordProvider
 from broker.access.providers.stored_users import StoredUsersProvider
 from broker.access.wrong_passwords import WrongPasswords
 from broker.settings import AuthenticationLimits
@@ -141,15 +141,14 @@ class Authenticator:
         limits, provider = self._limits, self._providers[name]
         if not provider.accepts(credentials):
             return None
-        # The stored users' provider applies the limit itself, per tenant and address.
-        if self._pending[name] >= limits.pending and provider is not self._stored:
+        if self._pending[name] >= limits.pending and not isinstance(provider, PasswordProvider):
             raise self._failed(
                 name, f"{limits.pending:,} checks are in progress (setting authentication.pending)"
             )
         self._pending[name] += 1
         try:
             async with asyncio.timeout(limits.timeout_s):
-                if isinstance(provider, StoredUsersProvider):
+                if isinstance(provider, PasswordProvider):
                     identity = await provider.identify(credentials, peer)
                 else:
                     identity = await provider.identify(credentials)

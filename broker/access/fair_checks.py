@@ -1,4 +1,4 @@
-"""Divides the pending password checks and the hashing threads between tenants and addresses."""
+"""Divides the pending password checks and their threads between tenants and clients."""
 
 from __future__ import annotations
 
@@ -8,70 +8,106 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from ipaddress import IPv6Address
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from broker.api.requests import Principal
-from broker.settings import AuthenticationLimits
 from magnetar.errors import ConnectionFailed
 from tenants.users import UserCache
 
 MAX_SHARES: Final = 4
-"""How many times its share a tenant may have pending, because new addresses are still admitted."""
+"""How many times its share a tenant may have pending, because new sources are still admitted."""
 
+Key = TypeVar("Key")
 Result = TypeVar("Result")
 
 
-async def share_of(users: UserCache, tenant: str, peer: str) -> tuple[str, str]:
-    """Return the tenant and the address that a check counts for.
+async def tenant_of(users: UserCache, tenant: str) -> str:
+    """Return the tenant that a check counts for. All tenants without users count as one."""
+    return tenant if tenant in await users.tenants() else ""
 
-    All tenants without users count as one, and so do the addresses of an IPv6 /64 network.
-    """
+
+def _address_of(peer: str) -> str:
+    """All addresses of an IPv6 /64 network count as one."""
     address = Principal(peer).host
     if ":" in address:
         with suppress(ValueError):
             parsed = IPv6Address(address)
             address = str(parsed.ipv4_mapped or parsed.packed[:8].hex())
-    return tenant if tenant in await users.tenants() else "", address
+    return address
+
+
+@contextmanager
+def _counted(counts: Counter[Key], key: Key) -> Iterator[None]:
+    counts[key] += 1
+    try:
+        yield
+    finally:
+        counts[key] -= 1
+        if not counts[key]:
+            del counts[key]
+
+
+class Source(NamedTuple):
+    """The checks that have one share together.
+
+    Behind a proxy, all clients have the same address. So the checks of a user name or a connection
+    that already has one pending count apart from the others.
+    """
+
+    address: str
+    repeats_name: bool = False
+    repeats_connection: bool = False
 
 
 class FairChecks:
-    """Gives equal shares to the tenants with pending checks, and within a tenant to its addresses.
+    """Gives equal shares to the tenants with pending checks, and within a tenant to its sources.
 
     The threads serve both round-robin.
     """
 
-    def __init__(self, limits: AuthenticationLimits) -> None:
-        self._max_pending = limits.pending
-        self._pending: dict[str, Counter[str]] = {}
-        self._waiting: dict[str, dict[str, deque[asyncio.Future[None]]]] = {}
-        self._idle = limits.hashing_threads
-        self._threads = ThreadPoolExecutor(limits.hashing_threads, "passwords")
+    def __init__(self, max_pending: int, threads: int) -> None:
+        self._max_pending = max_pending
+        self._pending: dict[str, Counter[Source]] = {}
+        self._names = Counter[tuple[str, str, str]]()
+        self._connections = Counter[tuple[str, str]]()
+        self._waiting: dict[str, dict[Source, deque[asyncio.Future[None]]]] = {}
+        self._idle = threads
+        self._threads = ThreadPoolExecutor(threads, "passwords")
 
     @contextmanager
-    def admitted(self, tenant: str, address: str = "") -> Iterator[None]:
-        """Count a pending check. Raises ConnectionFailed if the address has used up its share."""
+    def admitted(self, tenant: str, peer: str, username: str) -> Iterator[Source]:
+        """Count a pending check. Raises ConnectionFailed if its source has used up its share."""
+        address = _address_of(peer)
+        name = (tenant, address, username)
+        connection = (tenant, peer)
+        source = Source(
+            address,
+            repeats_name=name in self._names,
+            repeats_connection=connection in self._connections,
+        )
         counts = self._pending.setdefault(tenant, Counter())
         share = max(self._max_pending // len(self._pending), 1)
-        own, total = counts[address], counts.total()
+        own, total = counts[source], counts.total()
         if (own and own >= share // len(counts)) or total >= MAX_SHARES * share:
             raise ConnectionFailed(
                 f"{total:,} checks are in progress for tenant {tenant or '(none)'}, and this"
-                " address has used up its share (setting authentication.pending)"
+                " client has used up its share (setting authentication.pending)"
             )
-        counts[address] += 1
         try:
-            yield
+            with (
+                _counted(counts, source),
+                _counted(self._names, name),
+                _counted(self._connections, connection),
+            ):
+                yield source
         finally:
-            counts[address] -= 1
-            if not counts[address]:
-                del counts[address]
             if not counts:
                 del self._pending[tenant]
 
-    async def run(self, tenant: str, work: Callable[[], Result], address: str = "") -> Result:
-        """Call `work` in a thread when it is the turn of the tenant and the address."""
+    async def run(self, tenant: str, work: Callable[[], Result], source: Source) -> Result:
+        """Call `work` in a thread when it is the turn of the tenant and the source."""
         turn = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(tenant, {}).setdefault(address, deque()).append(turn)
+        self._waiting.setdefault(tenant, {}).setdefault(source, deque()).append(turn)
         self._start_next()
         try:
             await turn
@@ -83,13 +119,13 @@ class FairChecks:
 
     def _start_next(self) -> None:
         while self._idle and self._waiting:
-            addresses = self._waiting.pop(tenant := next(iter(self._waiting)))
-            turns = addresses.pop(address := next(iter(addresses)))
+            sources = self._waiting.pop(tenant := next(iter(self._waiting)))
+            turns = sources.pop(source := next(iter(sources)))
             turn = turns.popleft()
             if turns:
-                addresses[address] = turns
-            if addresses:
-                self._waiting[tenant] = addresses
+                sources[source] = turns
+            if sources:
+                self._waiting[tenant] = sources
             if not turn.cancelled():
                 self._idle -= 1
                 turn.set_result(None)

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from broker.access.authenticator import LOG_INTERVAL_S
-from broker.access.fair_checks import FairChecks, share_of
+from broker.access.fair_checks import FairChecks, tenant_of
 from broker.access.stored_identity import StoredIdentity
 from broker.access.wrong_passwords import WrongPasswords
 from broker.api.requests import Principal
@@ -51,7 +51,7 @@ class Signatures:
         self._cipher = cipher
         self._clock = clock
         self._max_skew_s = limits.max_signature_skew_s
-        self._checks = FairChecks(limits)
+        self._checks = FairChecks(limits.pending, limits.hashing_threads)
         self._wrong = WrongPasswords((), limits, clock)
         self._accepted = Recent(clock, limits.cache_s, limits.cached)
         self._logged = Recent(clock, LOG_INTERVAL_S, 1)
@@ -67,11 +67,11 @@ class Signatures:
         """
         connection = ascii((peer, signed.tenant, signed.access_key))
         try:
-            tenant, address = await share_of(self._users, signed.tenant, peer)
+            tenant = await tenant_of(self._users, signed.tenant)
         except MagnetarError as error:
             raise self._failed(error) from error
         is_known = connection in self._accepted
-        with nullcontext() if is_known else self._checks.admitted(tenant, address):
+        with nullcontext() if is_known else self._checks.admitted(tenant, peer, signed.access_key):
             if found := await self._identify(signed):
                 self._check_time(signed.date_time)
                 self._accepted.add(connection)

@@ -9,13 +9,24 @@
 - `plugins`: providers from other installed packages, also for authorization
 """
 
+from abc import ABC, abstractmethod
 from typing import Final, Protocol, runtime_checkable
+
+from magnetar.identity import Credentials, Identity
 
 WRONG_PASSWORD: Final = "the user name or the password is wrong"
 """The error text for both an unknown user name and a wrong password.
 
 Using the same text hides which users exist.
 """
+
+
+class PasswordProvider(ABC):
+    """A provider that limits its pending checks itself, and divides them between clients."""
+
+    @abstractmethod
+    async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
+        """Like `Provider.identify`. `peer` names the client's connection."""
 
 
 @runtime_checkable

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 import re
 import ssl
 import warnings
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit
 
-from broker.access.providers import WRONG_PASSWORD
+from broker.access.fair_checks import FairChecks
+from broker.access.providers import WRONG_PASSWORD, PasswordProvider
 from broker.settings import AuthenticationLimits, LdapSettings
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
@@ -43,7 +43,7 @@ _ACCOUNT_REFUSED: Final = (
 _log = logging.getLogger(__name__)
 
 
-class LdapProvider:
+class LdapProvider(PasswordProvider):
     """Checks passwords against an LDAP directory.
 
     It tries the servers in turn, starting with the server that responded most recently.
@@ -61,13 +61,14 @@ class LdapProvider:
         self._tls = _VerifiedTls(settings.trust_certs)
         self._search_password()
         self._timeout_s = math.ceil(limits.timeout_s / len(self._servers))
-        self._threads = ThreadPoolExecutor(limits.ldap_threads, "ldap")
+        self._checks = FairChecks(limits.pending, limits.ldap_threads)
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password)  # an empty password binds anonymously
 
-    async def identify(self, credentials: Credentials) -> Identity | None:
-        return await asyncio.wrap_future(self._threads.submit(self._check, credentials))
+    async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
+        with self._checks.admitted("", peer, credentials.username) as source:
+            return await self._checks.run("", partial(self._check, credentials), source)
 
     def _check(self, credentials: Credentials) -> Identity | None:
         servers, failures = self._servers, []

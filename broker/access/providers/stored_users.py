@@ -6,7 +6,8 @@ import hmac
 from collections.abc import Callable
 from functools import cache, partial
 
-from broker.access.fair_checks import FairChecks, share_of
+from broker.access.fair_checks import FairChecks, tenant_of
+from broker.access.providers import PasswordProvider
 from broker.access.stored_identity import StoredIdentity
 from broker.settings import AuthenticationLimits
 from magnetar.identity import Credentials, Identity
@@ -17,7 +18,7 @@ from tenants.passwords import HASH_NAMES, ITERATIONS, SALT_BYTES, derive_verifie
 from tenants.users import UserCache
 
 
-class StoredUsersProvider:
+class StoredUsersProvider(PasswordProvider):
     """Checks passwords against stored users, except for the names that `is_in_file` accepts.
 
     A wrong password is passed on to the next provider. So a tenant's user cannot lock out an LDAP
@@ -29,7 +30,7 @@ class StoredUsersProvider:
     ) -> None:
         self._users = users
         self._is_in_file = is_in_file
-        self._checks = FairChecks(limits)
+        self._checks = FairChecks(limits.pending, limits.hashing_threads)
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password) and not self._is_in_file(credentials.username)
@@ -40,11 +41,11 @@ class StoredUsersProvider:
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
         tenant = credentials.tenant or DEFAULT_TENANT
         named = credentials.username.rpartition("/")[0] or tenant
-        share, address = await share_of(self._users, named, peer)
-        with self._checks.admitted(share, address):
+        share = await tenant_of(self._users, named)
+        with self._checks.admitted(share, peer, credentials.username) as source:
             user = await self._users.find(credentials.username, tenant)
             check = partial(_matching, user.passwords if user else (), credentials.password)
-            secret = await self._checks.run(share, check, address)
+            secret = await self._checks.run(share, check, source)
         return StoredIdentity.of(user, secret) if user and secret else None
 
     async def is_current(self, identity: Identity) -> bool:

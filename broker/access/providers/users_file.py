@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import hmac
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-from broker.access.providers import WRONG_PASSWORD
+from broker.access.fair_checks import FairChecks
+from broker.access.providers import WRONG_PASSWORD, PasswordProvider
 from broker.settings import AuthenticationLimits
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
@@ -16,7 +16,7 @@ from magnetar.runtime.small_files import ReloadedFile
 from magnetar.users import hash_of, matches, normalized, read_users
 
 
-class UsersFileProvider:
+class UsersFileProvider(PasswordProvider):
     """Checks passwords against a users file. The user name is the role.
 
     The right password is hashed once per line of the file, so rechecking a connection is cheap.
@@ -28,7 +28,7 @@ class UsersFileProvider:
         self._read = self._users.read()
         self._verified: dict[str, bytes] = {}
         """For each hash in the file, a digest of the password that has matched it."""
-        self._threads = ThreadPoolExecutor(limits.hashing_threads, "argon2")
+        self._checks = FairChecks(limits.pending, limits.hashing_threads)
 
     def accepts(self, credentials: Credentials) -> bool:
         return bool(credentials.password)
@@ -46,8 +46,9 @@ class UsersFileProvider:
             return None
         return status.st_mtime_ns, status.st_size, status.st_ino
 
-    async def identify(self, credentials: Credentials) -> Identity | None:
-        return await asyncio.wrap_future(self._threads.submit(self._check, credentials))
+    async def identify(self, credentials: Credentials, peer: str = "") -> Identity | None:
+        with self._checks.admitted("", peer, credentials.username) as source:
+            return await self._checks.run("", partial(self._check, credentials), source)
 
     def _check(self, credentials: Credentials) -> Identity | None:
         name = normalized(credentials.username)

@@ -21,8 +21,9 @@ from pika.exceptions import ProbableAccessDeniedError
 from typer.testing import CliRunner
 
 from broker.access.authenticator import Authenticator
-from broker.access.fair_checks import FairChecks
+from broker.access.fair_checks import FairChecks, Source
 from broker.access.providers import stored_users
+from broker.access.providers.users_file import UsersFileProvider
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import password_header
 from broker.settings import AuthenticationLimits
@@ -253,29 +254,63 @@ async def test_a_flood_of_logins_leaves_room_for_the_tenants_other_addresses(nod
     cache.stop()
 
 
+@pytest.mark.parametrize("kind", ["stored", pytest.param("file", marks=pytest.mark.extended)])
+@pytest.mark.parametrize(
+    ("name", "port"), [("bob", "{}"), ("bob{}", "1"), ("bob", "1"), ("alice", "1")]
+)
+async def test_wrong_passwords_lock_out_no_other_client_behind_a_proxy(
+    node, made, tmp_path, kind, name, port
+) -> None:
+    limits = replace(PATIENT, pending=4)
+    cache = UserCache(made.store.open_session())
+    await cache.tenants()
+    if kind == "stored":
+        provider = stored_users.StoredUsersProvider(cache, limits, lambda _: False)
+    else:
+        (tmp_path / "users").write_text(f"alice:{hash_of(PASSWORD)}\n")
+        provider = UsersFileProvider(str(tmp_path / "users"), limits)
+    authenticator = Authenticator({kind: provider}, limits, SystemClock())
+
+    def log_in(username, password, port):
+        credentials = Credentials(username=username, password=password, tenant="shop")
+        return authenticator.identify(credentials, f"ipv4:127.0.0.1:{port}")
+
+    *flood, found = await asyncio.gather(
+        *(log_in(name.format(n), f"guess {n}", port.format(n)) for n in range(9)),
+        log_in("alice", PASSWORD, 99),
+        return_exceptions=True,
+    )
+    cache.stop()
+
+    assert found.role.endswith("alice")
+    assert [type(error) for error in flood] == [Unauthorized] * 3 + [ConnectionFailed] * 6
+
+
 async def test_addresses_take_turns_and_their_number_is_bounded() -> None:
-    checks, order = FairChecks(replace(PATIENT, hashing_threads=1, pending=1)), []
+    checks, order = FairChecks(max_pending=1, threads=1), []
     all_wait = threading.Event()
 
     def work(address: str) -> None:
         all_wait.wait(30)
         order.append(address)
 
-    running = asyncio.gather(*(checks.run("t", lambda x=x: work(x), x) for x in "aaaab"))
+    running = asyncio.gather(*(checks.run("t", lambda x=x: work(x), Source(x)) for x in "aaaab"))
     asyncio.get_running_loop().call_soon(all_wait.set)
     await running
     assert "".join(order) == "aabaa"
     with ExitStack() as stack:
         for address in "abcd":
-            stack.enter_context(checks.admitted("t", address))
+            stack.enter_context(checks.admitted("t", address, "u"))
         with pytest.raises(ConnectionFailed, match="its share"):
-            stack.enter_context(checks.admitted("t", "e"))
+            stack.enter_context(checks.admitted("t", "e", "u"))
 
 
 async def test_tenants_take_turns_and_cancelled_checks_free_their_thread() -> None:
-    checks, order, gate = FairChecks(replace(PATIENT, hashing_threads=1)), [], threading.Event()
-    first = asyncio.create_task(checks.run("a", gate.wait))
-    rest = [asyncio.create_task(checks.run(x, lambda x=x: order.append(x))) for x in "caaab"]
+    checks, order, gate = FairChecks(PATIENT.pending, threads=1), [], threading.Event()
+    first = asyncio.create_task(checks.run("a", gate.wait, Source("")))
+    rest = [
+        asyncio.create_task(checks.run(x, lambda x=x: order.append(x), Source(""))) for x in "caaab"
+    ]
     await asyncio.sleep(0)
     first.cancel()
     rest[0].cancel()
@@ -283,10 +318,10 @@ async def test_tenants_take_turns_and_cancelled_checks_free_their_thread() -> No
     await asyncio.gather(first, *rest, return_exceptions=True)
     assert "".join(order) == "abaa"
     with ExitStack() as stack:
-        for tenant in "b" + "a" * (PATIENT.pending // 2):
-            stack.enter_context(checks.admitted(tenant))
+        for port, tenant in enumerate("b" + "a" * (PATIENT.pending // 2), start=1):
+            stack.enter_context(checks.admitted(tenant, f"ipv4:127.0.0.1:{port}", f"u{port}"))
         with pytest.raises(ConnectionFailed, match="its share"):
-            stack.enter_context(checks.admitted("a"))
+            stack.enter_context(checks.admitted("a", "ipv4:127.0.0.1:9999", "u"))
 
 
 async def test_an_administrator_manages_only_its_tenant(users, monkeypatch) -> None:

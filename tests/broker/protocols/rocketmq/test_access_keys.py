@@ -208,7 +208,7 @@ async def test_a_secret_needs_its_key_and_its_record(made, file):
             await users.create_access_key("shop", "app")
 
 
-async def test_guesses_are_delayed_and_use_up_only_the_share_of_their_address(made, file):
+async def test_guesses_are_delayed_and_use_up_only_the_share_of_their_client(made, file):
     class Held(SystemClock):
         async def sleep(self, seconds):
             delayed.put_nowait(seconds)
@@ -233,15 +233,19 @@ async def test_guesses_are_delayed_and_use_up_only_the_share_of_their_address(ma
     guess = asyncio.create_task(check("ipv4:10.0.0.1:2", "guess"))
     await delayed.get()
     guess.cancel()
+    second_guess = asyncio.create_task(check("ipv4:10.0.0.1:2", "guess"))
+    await delayed.get()
     await asyncio.sleep(0)
 
     with pytest.raises(ConnectionFailed, match="its share"):
-        await check("ipv4:10.0.0.1:3", MINE.secret_key)
-    for peer in ("ipv4:10.0.0.1:1", "ipv4:10.0.0.2:1"):
+        await check("ipv4:10.0.0.1:2", MINE.secret_key)
+    for peer in ("ipv4:10.0.0.1:1", "ipv4:10.0.0.1:3", "ipv4:10.0.0.2:1"):
         assert (await check(peer, MINE.secret_key)).role == "tenant:shop/app"
     released.set()
     with pytest.raises(asyncio.CancelledError):
         await guess
+    with pytest.raises(Unauthorized):
+        await second_guess
     cache.stop()
 
 
