@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from ledger.backup.limits import BackupLimits
 from ledger.limits import BookieClientLimits, LedgerLimits
@@ -1080,8 +1081,8 @@ class AuthenticationLimits:
         1,
         100_000,
         "Maximum number of checks in progress per provider. Further clients get a retryable error."
-        " For stored users, the tenants with checks in progress get equal shares, and so do a"
-        " tenant's client addresses.",
+        " Checks of passwords are divided equally between client addresses, and for stored users"
+        " first between tenants.",
     )
     timeout_s: float = setting(4.0, 0.1, 60, "Timeout for one check by one provider.")
     hashing_threads: int = setting(
@@ -1177,6 +1178,8 @@ class BrokerSettings:
     """The port for gRPC over TLS, if it differs from the port of `listen`."""
     listeners: Mapping[str, Address] = field(default_factory=dict, hash=False)
     """The address that lookups return to the clients of each named listener."""
+    published_addresses: Path | None = field(default=None, kw_only=True)
+    """A folder with a file per protocol, which has the address of a proxy for the console."""
     machine: str = ""
     """The boot id of the machine that runs the broker.
 

@@ -142,6 +142,7 @@ class Broker:
     kafka_listeners: Mapping[str, Address] = field(default_factory=dict)
     listener_ports: Mapping[int, tuple[str, str]] = field(default_factory=dict)
     stores: ObjectStores = field(default_factory=ObjectStores)
+    published_addresses: Path | None = None
 
 
 def data_folder(path: Path) -> Path:
@@ -256,6 +257,7 @@ async def _running_broker(
             advertised=settings.advertised,
             admin_listen=settings.admin_listen,
             listeners=settings.listeners,
+            published_addresses=settings.published_addresses,
             machine=boot_id(),
             access=settings.security.access,
             tls_port=settings.security.tls_port,

@@ -13,6 +13,7 @@ Modules, in reading order:
 - `session`: the cookies for signing in and against cross-site requests
 - `pages`: the pages and actions, by subject
 - `rendering`: the template engine, which escapes and shortens every value
+- `addresses`: the addresses that work from where the browser is
 - `listing`: filters, sorts and pages a list
 - `payloads`, `charts`, `formats`: turn values into text and drawings
 

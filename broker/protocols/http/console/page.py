@@ -15,6 +15,7 @@ from broker.service.broker import Broker
 from broker.service.gateway.gateway import Gateway
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.network import Address
 from magnetar.topic import check_name
 
 TENANT: Final = ("tenant",)
@@ -60,6 +61,8 @@ class Call:
     resource: Resource
     query: Mapping[str, str]
     form: Mapping[str, str] = field(default_factory=dict)
+    requested: Address | None = None
+    """The address in the browser's URL."""
 
     @property
     def namespace(self) -> str:

@@ -17,6 +17,7 @@ from aiohttp import web
 from broker.access.rules import RULES, Resource
 from broker.api.requests import NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
+from broker.protocols.http.console.addresses import requested_address
 from broker.protocols.http.console.page import (
     Action,
     Call,
@@ -189,7 +190,15 @@ class _Request:
         async with self._administration.request(
             self._principal, page.operation, resource, audit=None, timeout_s=PAGE_TIMEOUT_S
         ) as api:
-            call = Call(self._principal, api, self._broker, self._gateway, resource, self._query)
+            call = Call(
+                self._principal,
+                api,
+                self._broker,
+                self._gateway,
+                resource,
+                self._query,
+                requested=requested_address(self._request.headers),
+            )
             values = await page.handler(call)
             permitted = {one for one in RULES if await call.may(one)}
             permitted -= await self._broker.internal_topics.refused_operations(resource)

@@ -84,6 +84,17 @@ Listeners = Annotated[
         help="This broker's address for clients with that listener name; can be repeated.",
     ),
 ]
+PublishedAddresses = Annotated[
+    Path | None,
+    typer.Option(
+        "--published-addresses",
+        metavar="FOLDER",
+        exists=True,
+        file_okay=False,
+        help="Addresses of a proxy, for the console's page Connect: a file with HOST:PORT for each"
+        " of grpc, http, pulsar, kafka, amqp, mqtt and rocketmq that it forwards.",
+    ),
+]
 
 
 def _protocol_port(protocol: str, clients: str) -> Any:
@@ -375,6 +386,7 @@ def broker(
     id: NodeId = "",
     advertised: Advertised = "",
     listener: Listeners = None,
+    published_addresses: PublishedAddresses = None,
     pulsar_port: PulsarPort = None,
     pulsar_listener: PulsarListeners = None,
     kafka_port: KafkaPort = None,
@@ -424,6 +436,7 @@ def broker(
         advertised=advertised_address(host, advertised),
         broker_id=id,
         listeners=named_listeners(listener or ()),
+        published_addresses=published_addresses,
         settings=_set_values(context, "broker", changes),
         security=_security(context),
         pulsar_port=pulsar_port,

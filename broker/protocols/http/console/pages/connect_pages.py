@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.protocols.http.console.addresses import outside_addresses, read_published
 from broker.protocols.http.console.page import Action, Call, Page, Values
 from magnetar.errors import ResourceNotFound
 from magnetar.runtime.network import Address
@@ -114,10 +115,20 @@ async def _connect(call: Call) -> Values:
     login = call.text("login")
     if login not in ("token", "password"):
         login = "token" if call.principal.token_id else "password"
-    endpoints = _endpoints(not_draining(call.broker.directory.all()), family.protocol)
+    brokers = not_draining(call.broker.directory.all())
+    endpoints = _endpoints(brokers, family.protocol)
     has_tls = any(endpoints.values())
     addresses = [one for one, own in endpoints.items() if own == has_tls][:MAX_ADDRESSES]
+    folder = call.broker.settings.published_addresses
+    published = None if folder is None else read_published(folder, family.protocol)
+    outside = outside_addresses(brokers, family.protocol, call.requested, published)
+    network = ""
+    if addresses and outside:
+        network = "inside" if call.text("network") == "inside" else "outside"
+    if network == "outside":
+        addresses = outside[:MAX_ADDRESSES]
     return {
+        "network": network,
         "families": FAMILIES.values(),
         "family": family,
         "target": Target(addresses, has_tls, namespace, login if call.broker.access.on else ""),

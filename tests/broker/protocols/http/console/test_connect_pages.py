@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import aiohttp
 import pytest
 
+from broker.protocols.http.console.addresses import outside_addresses, requested_address
 from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar.runtime.network import Address
 from tests.broker.machine import machine
@@ -49,6 +51,47 @@ async def test_a_port_has_its_advertised_address_or_names_its_option() -> None:
         assert f'connect("localhost", {node.mqtt_address.port})' in program_in(mqtt.html)
         assert "MAGNETAR_" not in mqtt.text
         assert "--kafka-port 9092" in kafka.text and "pre" not in kafka.tags
+
+
+@extended
+async def test_the_addresses_work_from_where_the_browser_is(tmp_path: Path) -> None:
+    (tmp_path / "grpc").write_bytes("127.0.0.1:7000\r\n".encode("utf-16"))
+    (tmp_path / "amqp").write_text("0.0.0.0:7001")
+    (tmp_path / "mqtt").write_text("127.0.0.1:7002")
+    (tmp_path / "pulsar").write_text("$(id):1")
+    options = {"published_addresses": tmp_path, "amqp_port": 0, "kafka_port": 0}
+    listeners = {"near": Address("127.0.0.1", 7003), "far": Address("far.invalid", 7004)}
+    async with (
+        machine() as made,
+        made.broker("b1", kafka_listeners=listeners, **options) as node,
+        aiohttp.ClientSession(f"http://{node.admin_address}") as http,
+    ):
+
+        async def page(client, host="localhost:18080", **query):
+            query["client"] = client
+            async with http.get("/console/connect", params=query, headers={"Host": host}) as shown:
+                return await shown.text()
+
+        assert '"magnetar://127.0.0.1:7000"' in program_in(await page("sdk"))
+        assert str(node.address) in program_in(await page("sdk", network="inside"))
+        assert str(node.address) in program_in(await page("sdk", host=str(node.admin_address)))
+        assert "'http://localhost:18080/" in program_in(await page("http"))
+        assert '"localhost",\n    7001' in program_in(await page("rabbitmq"))
+        assert '"127.0.0.1:7003"' in program_in(await page("kafka"))
+        assert "--mqtt-port 1883" in await page("mqtt")
+        assert "write one line HOST:PORT" in await page("pulsar")
+        (tmp_path / "grpc").write_text("127.0.0.1:7005")
+        assert ":7005" in program_in(await page("cli"))
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [{"Host": "a'$(id)':80"}, {"Host": "a"}, {"Host": "a:8443", "X-Forwarded-Proto": "https"}, {}],
+)
+def test_the_address_of_an_http_proxy_or_an_odd_one_is_not_offered(headers) -> None:
+    on_loopback = Address("127.0.0.1", 8080)
+
+    assert outside_addresses([], "http", requested_address(headers), on_loopback) == []
 
 
 @extended
