@@ -28,26 +28,29 @@ def _release(keep: int = 0) -> None:
         _reservations.popleft().close()
 
 
-def free_port(host: str = LOOPBACK) -> int:
+def free_port(host: str = LOOPBACK, *, count: int = 1) -> int:
     """Return a free TCP port that no other caller gets while it is reserved.
 
     The port is reserved by binding the UDP port of the same number, which other callers check, even
-    in other processes. Only the latest reservations are kept.
+    in other processes. Only the latest reservations are kept. With `count`, return the first of
+    that many consecutive ports.
 
     Raises OSError if 100 attempts find no free port.
     """
     random_ = random.SystemRandom()
     for _ in range(100):
         port = random_.randrange(LOWEST, HIGHEST)
-        reservation = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        reservations = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(count)]
         try:
-            reservation.bind((host, port))
-            with socket.socket() as probe:
-                probe.bind((host, port))
+            for number, reservation in enumerate(reservations, start=port):
+                reservation.bind((host, number))
+                with socket.socket() as probe:
+                    probe.bind((host, number))
         except OSError:
-            reservation.close()
+            for reservation in reservations:
+                reservation.close()
             continue
-        _reservations.append(reservation)
+        _reservations.extend(reservations)
         _release(keep=MAX_RESERVATIONS)
         return port
     raise OSError(f"no free port between {LOWEST} and {HIGHEST} on {host}")

@@ -6,17 +6,18 @@ ARG BASE=debian:bookworm-slim
 FROM ${BASE} AS python
 # A new volume takes its owner from the folder that it is mounted on.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates python3 socat \
+    && apt-get install --yes --no-install-recommends ca-certificates python3 \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 1000 magnetar \
     && useradd --uid 1000 --gid 1000 --home-dir /data --no-create-home magnetar \
     && install --directory --owner=1000 --group=1000 \
-        /data /secrets /objects /disks /disks/1 /disks/2 /disks/3 /disks/more
+        /data /secrets /objects /published /disks /disks/more $(seq --format=/disks/%g 64)
+LABEL org.opencontainers.image.vendor="Magnetar" org.opencontainers.image.licenses="Apache-2.0"
 
 # Sets the file modes, which a checkout may have lost.
 FROM python AS scripts
 COPY deploy/image /image
-RUN chmod 755 /image/* && chmod 644 /image/zoo.cfg
+RUN chmod 755 /image/* && chmod 644 /image/*.*
 
 FROM python AS jars
 COPY deploy/zookeeper /source
@@ -31,6 +32,9 @@ RUN mkdir -p /usr/share/man/man1 \
 COPY --from=jars /opt/zookeeper /opt/zookeeper
 COPY --from=scripts /image/zoo.cfg /etc/magnetar-zookeeper/zoo.cfg
 COPY --from=scripts /image/probe /image/start-zookeeper /usr/local/bin/
+LABEL org.opencontainers.image.title="magnetar-zookeeper" \
+    org.opencontainers.image.description="Apache ZooKeeper, for the metadata of a Magnetar cluster"
+EXPOSE 2181
 USER 1000:1000
 ENTRYPOINT ["start-zookeeper"]
 
@@ -47,9 +51,20 @@ COPY . .
 RUN pip install --target /opt/magnetar --no-deps --upgrade . && chmod -R a+rX /opt/magnetar
 
 FROM python AS magnetar
+# Only copies of earlier Compose files need socat.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends haproxy socat \
+    && rm -rf /var/lib/apt/lists/*
 ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin
 COPY --from=packages /opt/magnetar /opt/magnetar
-COPY --from=scripts /image/probe /image/start-replica /image/create-secrets /image/forward-ports /usr/local/bin/
+COPY --from=scripts /image/probe /image/start-replica /image/forward-ports \
+    /image/create-secrets /image/create-certificate /usr/local/bin/
+COPY --from=scripts /image/haproxy.cfg /image/haproxy.lua /etc/magnetar-proxy/
+LABEL org.opencontainers.image.title="magnetar" \
+    org.opencontainers.image.description="Magnetar's standalone server, broker, bookie and command line"
+# The SDK, REST and the console, Pulsar, Kafka, AMQP, MQTT and RocketMQ.
+EXPOSE 6650 8080 6655 9092 5672 1883 8081
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]
+CMD ["standalone", "--data=/data", "--host=0.0.0.0", "--advertised=127.0.0.1", "--all-protocols"]

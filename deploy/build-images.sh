@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the images magnetar and magnetar-zookeeper. Run it before installing the Helm chart;
-# Compose builds the images itself.
+# Compose builds the images itself. Arguments are passed to `docker build`.
 #
 #     MAGNETAR_TAG=T          their tag; the default is latest
 #     MAGNETAR_BASE_IMAGE=I   their base; the default is debian:bookworm-slim
@@ -19,9 +19,10 @@ elif [ "${BASE:-}" = new ]; then
     docker pull "$base"
 fi
 
+options=("$@")
 build() {
     docker build --file deploy/Dockerfile --build-arg BASE="$base" --target "$1" \
-        --tag "$2:${MAGNETAR_TAG:-latest}" .
+        --tag "$2:${MAGNETAR_TAG:-latest}" ${options[@]+"${options[@]}"} .
 }
 build magnetar magnetar
 build zookeeper magnetar-zookeeper

@@ -1,14 +1,7 @@
-# A cluster on one machine: three ZooKeepers, three bookies, two brokers. See README.md.
-# Clients use magnetar://127.0.0.1:6650,127.0.0.1:6651 and http://127.0.0.1:8080, with the
-# superuser's token:
+# A cluster on one machine: three ZooKeepers, three bookies and two brokers behind HAProxy. See README.md.
+# Clients use magnetar://127.0.0.1:6650 and http://127.0.0.1:8080, with the superuser's token:
 #
 #     export MAGNETAR_TOKEN=$(docker compose exec -T broker cat /secrets/admin.token)
-
-# Each image is built by one service, since neither is in a registry.
-x-build: &build
-  context: ..
-  dockerfile: deploy/Dockerfile
-  args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
 
 x-confined: &confined
   read_only: true
@@ -20,88 +13,87 @@ x-confined: &confined
   logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }
 
 x-server: &server
-  <<: *confined
   restart: unless-stopped
   stop_grace_period: 30s
 
+# Neither image is in a registry. The services `secrets` and `zookeeper` build them.
+x-magnetar: &magnetar
+  image: magnetar:${MAGNETAR_TAG:-latest}
+  pull_policy: never
+
 x-zookeeper: &zookeeper
-  <<: *server
   image: magnetar-zookeeper:${MAGNETAR_TAG:-latest}
   pull_policy: never
   depends_on:
     secrets: { condition: service_completed_successfully }
-  healthcheck: { test: [CMD, probe, zookeeper], interval: 5s, timeout: 10s, start_period: 5m }
-
-x-ensemble: &ensemble
-  ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3
-  ZOOKEEPER_LOGIN: /secrets/metadata.login
-
-# Also makes Compose stop ZooKeeper last, because servers are slow to stop without it.
-x-after-zookeeper: &after-zookeeper
-  zookeeper: { condition: service_healthy }
-  zookeeper-2: { condition: service_healthy }
-  zookeeper-3: { condition: service_healthy }
-
-x-metadata: &metadata
-  MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
-
-x-node: &node
-  <<: *server
-  image: &image magnetar:${MAGNETAR_TAG:-latest}
-  pull_policy: never
-  mem_limit: ${MAGNETAR_MEMORY:-2g}
-  healthcheck: { test: [CMD, probe, magnetar], interval: 5s, timeout: 10s, start_period: 5m }
-  depends_on:
-    <<: *after-zookeeper
-    initialize: { condition: service_completed_successfully }
+  healthcheck: { test: [CMD, probe, --watch, zookeeper], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
 
 services:
   secrets:
-    <<: *confined
-    image: *image
-    pull_policy: never
-    build: { <<: *build, target: magnetar }
+    <<: [*magnetar, *confined]
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      target: magnetar
+      args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
     entrypoint: [create-secrets, /secrets, /data]
     volumes: ["secrets:/secrets", "monitoring-secrets:/data"]
 
   # Keeps the name and the volume that the single ZooKeeper of release 0.1 had.
   zookeeper:
-    <<: *zookeeper
-    build: { <<: *build, target: zookeeper }
-    environment: { <<: *ensemble, ZOOKEEPER_HOST: zookeeper }
+    <<: [*zookeeper, *server, *confined]
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      target: zookeeper
+      args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
+    environment:
+      ZOOKEEPER_HOST: zookeeper
+      ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3
+      ZOOKEEPER_LOGIN: /secrets/metadata.login
     volumes: ["zookeeper:/data", "secrets:/secrets:ro"]
 
   zookeeper-2:
-    <<: *zookeeper
-    environment: { <<: *ensemble, ZOOKEEPER_HOST: zookeeper-2 }
+    <<: [*zookeeper, *server, *confined]
+    environment:
+      ZOOKEEPER_HOST: zookeeper-2
+      ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3
+      ZOOKEEPER_LOGIN: /secrets/metadata.login
     volumes: ["zookeeper-2:/data", "secrets:/secrets:ro"]
 
   zookeeper-3:
-    <<: *zookeeper
-    environment: { <<: *ensemble, ZOOKEEPER_HOST: zookeeper-3 }
+    <<: [*zookeeper, *server, *confined]
+    environment:
+      ZOOKEEPER_HOST: zookeeper-3
+      ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3
+      ZOOKEEPER_LOGIN: /secrets/metadata.login
     volumes: ["zookeeper-3:/data", "secrets:/secrets:ro"]
 
   initialize:
-    <<: *confined
-    image: *image
-    pull_policy: never
+    <<: [*magnetar, *confined]
     entrypoint:
       - sh
       - -ec
       - |
         magnetar cluster init --metadata-credentials=/secrets/metadata.login
         magnetar cluster protect --metadata-credentials=/secrets/metadata.login
-    environment: *metadata
+    environment:
+      MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
     volumes: ["secrets:/secrets:ro"]
-    depends_on: *after-zookeeper
+    # Also makes Compose stop ZooKeeper last, because servers are slow to stop without it.
+    depends_on: &after-zookeeper
+      zookeeper: { condition: service_healthy }
+      zookeeper-2: { condition: service_healthy }
+      zookeeper-3: { condition: service_healthy }
 
   # Replica N stores its data in /disks/N, or in /disks/more/N if there is no such volume.
   bookie:
-    <<: *node
+    <<: [*magnetar, *server, *confined]
+    mem_limit: ${MAGNETAR_MEMORY:-2g}
     scale: ${MAGNETAR_BOOKIES:-3}
     entrypoint: [start-replica, bookie]
     environment:
-      <<: *metadata
+      MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
       MAGNETAR_BOOKIE_HOST: 0.0.0.0
       MAGNETAR_BOOKIE_ACCESS_CONTROL: enforce
       MAGNETAR_BOOKIE_SUPERUSER: admin
@@ -114,23 +106,26 @@ services:
       - bookie-3:/disks/3
       - more-bookies:/disks/more
       - secrets:/secrets:ro
+    depends_on:
+      <<: *after-zookeeper
+      initialize: { condition: service_completed_successfully }
+    healthcheck: { test: [CMD, probe, --watch, magnetar], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
 
+  # Nothing here depends on the number of replicas, so scaling restarts none of them.
   broker:
-    <<: *node
+    <<: [*magnetar, *server, *confined]
+    mem_limit: ${MAGNETAR_MEMORY:-2g}
     scale: ${MAGNETAR_BROKERS:-2}
     entrypoint: [start-replica, broker]
     environment:
-      <<: *metadata
+      MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
       MAGNETAR_BROKER_HOST: 0.0.0.0
       MAGNETAR_BROKER_HTTP_PORT: "8000"
-      # protocols.yml sets these five, and offers them to the host.
-      # Set it, to 6655 for example, to serve Pulsar's clients in this network at pulsar://broker:6655.
+      MAGNETAR_BROKER_PUBLISHED_ADDRESSES: /published
+      # Set one in .env to serve that protocol to other containers. protocols.yml sets all five.
       MAGNETAR_BROKER_PULSAR_PORT:
-      # The same for Kafka's clients, with 9092 and broker:9092 for example.
       MAGNETAR_BROKER_KAFKA_PORT:
-      # The same for RabbitMQ's clients, with 5672 and amqp://broker:5672 for example.
       MAGNETAR_BROKER_AMQP_PORT:
-      # The same for MQTT clients, with 1883, and for RocketMQ's, with 8081 for example.
       MAGNETAR_BROKER_MQTT_PORT:
       MAGNETAR_BROKER_ROCKETMQ_PORT:
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
@@ -151,23 +146,37 @@ services:
       MAGNETAR_BACKUP_STORE_REGION:
       MAGNETAR_BACKUP_STORE_CREDENTIALS:
       MAGNETAR_BACKUP_STORE_TRUST_CERTS:
-    volumes: ["secrets:/secrets:ro", "objects:/objects"]
+    volumes: ["secrets:/secrets:ro", "published:/published:ro", "objects:/objects"]
     depends_on:
       <<: *after-zookeeper
       bookie: { condition: service_started }
-    ports: ["127.0.0.1:${MAGNETAR_PORTS:-6650-6651}:6650"]
+    healthcheck: { test: [CMD, probe, --watch, magnetar], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
 
-  # Forwards one port to the HTTP port of any running broker, however many there are.
+  # HAProxy for the SDK. Each of its ports leads to any broker that is ready. It waits for no other
+  # service, so that it is back at once after a change of MAGNETAR_PORTS.
+  grpc:
+    <<: [*magnetar, *server, *confined]
+    entrypoint: [forward-ports, "${MAGNETAR_PORTS:-6650-6651}=broker:6650"]
+    ports: ["${MAGNETAR_PUBLISHED_HOST:-127.0.0.1}:${MAGNETAR_PORTS:-6650-6651}:${MAGNETAR_PORTS:-6650-6651}"]
+    environment:
+      MAGNETAR_PROXY_CONNECTIONS:
+      PUBLISHED: grpc=${MAGNETAR_PUBLISHED_HOST:-127.0.0.1}:${MAGNETAR_PORTS:-6650}
+    volumes: ["published:/published"]
+    healthcheck: { test: [CMD, probe, --watch, proxy], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
+
+  # HAProxy for REST and the console.
   http:
-    <<: *node
-    mem_limit: 256m
-    entrypoint: [socat, "TCP-LISTEN:8000,fork,reuseaddr,nodelay,backlog=128", "TCP:broker:8000,nodelay"]
+    <<: [*magnetar, *server, *confined]
+    entrypoint: [forward-ports, "8000=broker:8000"]
+    ports: ["${MAGNETAR_PUBLISHED_HOST:-127.0.0.1}:${MAGNETAR_HTTP_PORT:-8080}:8000"]
+    environment:
+      MAGNETAR_PROXY_CONNECTIONS:
     depends_on:
       broker: { condition: service_healthy }
-    ports: ["127.0.0.1:${MAGNETAR_HTTP_PORT:-8080}:8000"]
+    healthcheck: { test: [CMD, probe, --watch, proxy], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
 
   prometheus:
-    <<: *server
+    <<: [*server, *confined]
     profiles: [monitoring]
     image: ${MAGNETAR_PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
     command:
@@ -181,7 +190,7 @@ services:
     ports: ["127.0.0.1:${MAGNETAR_PROMETHEUS_PORT:-9090}:9090"]
 
   grafana:
-    <<: *server
+    <<: [*server, *confined]
     profiles: [monitoring]
     image: grafana/grafana:12.1.0
     environment:
@@ -204,5 +213,6 @@ volumes:
   bookie-3:
   more-bookies:
   objects:
+  published:
   prometheus:
   grafana:

@@ -13,7 +13,7 @@ services:
       KAFKA_LISTENER: external=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}@19092
       PULSAR_LISTENER: external=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}@16655
 
-  # The brokers cannot publish these ports themselves: Compose gives replicas a range in any order.
+  # HAProxy. The first five ports lead to any broker that is ready, and the ranges to one broker each.
   protocols:
     image: magnetar:${MAGNETAR_TAG:-latest}
     pull_policy: never
@@ -34,13 +34,23 @@ services:
       - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_ROCKETMQ_PORT:-8081}:8081
       - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}:${MAGNETAR_KAFKA_BROKER_PORTS:-19101-19109}
       - ${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}:${MAGNETAR_PULSAR_BROKER_PORTS:-16601-16609}
+    environment:
+      MAGNETAR_PROXY_CONNECTIONS:
+      PUBLISHED: >-
+        kafka=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_KAFKA_PORT:-9092}
+        pulsar=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_PULSAR_PORT:-6655}
+        amqp=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_AMQP_PORT:-5672}
+        mqtt=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_MQTT_PORT:-1883}
+        rocketmq=${MAGNETAR_PROTOCOLS_HOST:-127.0.0.1}:${MAGNETAR_ROCKETMQ_PORT:-8081}
+    volumes: ["published:/published"]
     depends_on:
       broker: { condition: service_healthy }
-    healthcheck: { test: [CMD, probe, magnetar, broker], interval: 5s, timeout: 10s, start_period: 5m }
+    healthcheck: { test: [CMD, probe, --watch, proxy], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
     restart: unless-stopped
     read_only: true
+    tmpfs: [/tmp]
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     mem_limit: 1g
-    pids_limit: 1024 # each connection is a process
+    pids_limit: 1024
     logging: { driver: json-file, options: { max-size: 20m, max-file: "5" } }

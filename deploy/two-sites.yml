@@ -22,7 +22,7 @@ x-server: &server
   <<: *confined
   restart: unless-stopped
   stop_grace_period: 30s
-  healthcheck: { test: [CMD, probe, magnetar], interval: 5s, timeout: 10s, start_period: 5m }
+  healthcheck: { test: [CMD, probe, --watch, magnetar], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
   environment: &metadata
     MAGNETAR_METADATA: zk://zookeeper:2181/magnetar
 
@@ -30,7 +30,7 @@ x-zookeeper: &zookeeper
   <<: *server
   image: magnetar-zookeeper:${MAGNETAR_TAG:-latest}
   environment: { ZOOKEEPER_LOGIN: /secrets/metadata.login }
-  healthcheck: { test: [CMD, probe, zookeeper], interval: 5s, timeout: 10s, start_period: 5m }
+  healthcheck: { test: [CMD, probe, --watch, zookeeper], interval: 3s, timeout: 2m, retries: 5, start_period: 5m }
   depends_on:
     secrets: &completed { condition: service_completed_successfully }
 
@@ -74,17 +74,20 @@ services:
     networks: [east]
     depends_on: { east-zookeeper: *healthy }
 
+  # /data is empty in the image. Replicas that fill a new volume from the image at once can fail.
   east-bookie:
     <<: *node
     scale: 3
     entrypoint: [start-replica, bookie]
+    environment: { <<: *metadata, DISKS: /data }
     networks: [east]
-    volumes: ["east-bookies:/disks", "secrets:/secrets:ro"]
+    volumes: ["east-bookies:/data", "secrets:/secrets:ro"]
     depends_on: { east-zookeeper: *healthy, east-initialize: *completed }
 
   east-broker:
     <<: *node
     entrypoint: [magnetar, broker, --id=east-broker, --advertised=east-broker, --secrets-key=/secrets/secrets.key]
+    environment: { <<: *metadata, MAGNETAR_BROKER_LISTENER: "external=127.0.0.1:${MAGNETAR_EAST_PORT:-6660}" }
     networks: [east, wan]
     ports: ["127.0.0.1:${MAGNETAR_EAST_PORT:-6660}:6650", "127.0.0.1:${MAGNETAR_EAST_HTTP_PORT:-8060}:8000"]
     depends_on: { east-zookeeper: *healthy, east-bookie: *healthy }
@@ -103,13 +106,15 @@ services:
     <<: *node
     scale: 3
     entrypoint: [start-replica, bookie]
+    environment: { <<: *metadata, DISKS: /data }
     networks: [west]
-    volumes: ["west-bookies:/disks", "secrets:/secrets:ro"]
+    volumes: ["west-bookies:/data", "secrets:/secrets:ro"]
     depends_on: { west-zookeeper: *healthy, west-initialize: *completed }
 
   west-broker:
     <<: *node
     entrypoint: [magnetar, broker, --id=west-broker, --advertised=west-broker, --secrets-key=/secrets/secrets.key]
+    environment: { <<: *metadata, MAGNETAR_BROKER_LISTENER: "external=127.0.0.1:${MAGNETAR_WEST_PORT:-6670}" }
     networks: [west, wan]
     ports: ["127.0.0.1:${MAGNETAR_WEST_PORT:-6670}:6650", "127.0.0.1:${MAGNETAR_WEST_HTTP_PORT:-8070}:8000"]
     depends_on: { west-zookeeper: *healthy, west-bookie: *healthy }
@@ -136,6 +141,13 @@ services:
     networks: [wan]
     volumes: ["join:/data", "secrets:/secrets:ro"]
     depends_on: { east-broker: *healthy, west-broker: *healthy }
+
+  # `up --wait` takes the end of `join` for a failure, unless a service depends on that.
+  joined:
+    <<: *confined
+    scale: 0
+    network_mode: none
+    depends_on: { join: *completed }
 
 networks:
   east:

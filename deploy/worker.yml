@@ -5,10 +5,11 @@ services:
     pull_policy: never
     scale: ${MAGNETAR_WORKERS:-2}
     working_dir: /app
-    volumes: ["../examples/order_service:/app:ro"]
+    volumes: ["../examples/order_service:/app:ro", "published:/published:ro"]
     command: [worker, "worker:app", --host, 0.0.0.0, --http-port, "8000"]
     environment:
-      MAGNETAR_SERVICE_URL: magnetar://broker:6650
+      MAGNETAR_SERVICE_URL: ${WORKER_SERVICE_URL:-magnetar://broker:6650}
+      MAGNETAR_TLS_TRUST_CERTS: /published/ca.pem # read only for a URL with TLS
       MAGNETAR_TOKEN: ${WORKER_TOKEN:?create a token for the worker, see README.md}
     depends_on:
       broker: { condition: service_healthy }

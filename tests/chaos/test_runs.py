@@ -11,7 +11,7 @@ import pytest
 from demo.cluster import ROOT
 from tests.chaos.scenarios import RELEASE
 from tests.deploy.project import engine_problem
-from tests.programs import MISSING
+from tests.programs import MISSING, needs
 from tests.releases import skip_without_git
 from tests.zookeeper_server import missing_for_zookeeper
 
@@ -74,10 +74,14 @@ def test_all_scenarios_pass_as_processes(tmp_path):
 @pytest.mark.alone
 @pytest.mark.timeout(3_600)
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_the_scenarios_pass_in_containers(tmp_path):
+@needs("nft")
+@pytest.mark.parametrize(
+    "scenarios", [pytest.param("1", marks=pytest.mark.compose), "2,3,4,5,6,7,8,9,13,15,16,20"]
+)
+def test_the_scenarios_pass_in_containers(tmp_path, scenarios):
     if problem := engine_problem():
         pytest.skip(problem)
 
-    done = chaos(tmp_path, "--form=compose", "--scenario=1,2,3,4,5,6,7,8,9,13,15,16,20")
+    done = chaos(tmp_path, "--form=compose", f"--scenario={scenarios}")
 
     assert done.returncode == 0, done.stdout

@@ -11,7 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from demo.ports import free_port
+import pytest
+
+from demo.ports import LOOPBACK, free_port
+from tests.deploy.clients import wait_until
 from tests.deploy.compose_file import DEPLOY
 
 LIMIT_S: Final = 600.0
@@ -19,8 +22,13 @@ BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-debian:bo
 COMPOSE_COMMAND: Final = (
     ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
 )
-SPARE_PORTS: Final = 50
-"""The size of the range from which the engine chooses free ports."""
+LOGIN: Final = "--metadata-credentials=/secrets/metadata.login"
+ARE_IMAGES_BUILT: Final = os.environ.get("MAGNETAR_IMAGES") == "built"
+
+
+def free_range(count: int) -> str:
+    first = free_port(count=count)
+    return f"{first}-{first + count - 1}"
 
 
 def output_of(*command: str | Path, **variables: str) -> str:
@@ -53,8 +61,15 @@ def build_images(script: Path = DEPLOY / "build-images.sh") -> None:
 
     Nothing is pulled unless MAGNETAR_BASE_IMAGE names a base image.
     """
-    if os.environ.get("MAGNETAR_IMAGES") != "built":
+    if not ARE_IMAGES_BUILT:
         output_of(script, REGISTRY="" if os.environ.get("MAGNETAR_BASE_IMAGE") else "none")
+
+
+def require_image(name: str, script: Path) -> None:
+    """Build a further image, or skip the test if it should have been built beforehand."""
+    build_images(script)
+    if not output_of("docker", "images", "--quiet", name):
+        pytest.skip(f"needs the image {name}, whose build needs a network")
 
 
 class Project:
@@ -63,9 +78,8 @@ class Project:
     def __init__(self, *files: Path, **variables: str) -> None:
         self.name = f"magnetartest{secrets.token_hex(4)}"
         self.files = files
-        lowest = free_port()
         self.variables = {
-            "MAGNETAR_PORTS": f"{lowest}-{lowest + SPARE_PORTS}",
+            "MAGNETAR_PORTS": free_range(2),
             "MAGNETAR_BASE_IMAGE": BASE_IMAGE,
             **{f"MAGNETAR_{site}HTTP_PORT": "0" for site in ("", "EAST_", "WEST_")},
             **variables,
@@ -80,11 +94,20 @@ class Project:
             **self.variables,
         )
 
-    def published(self, service: str, port: int, replica: int = 1) -> str:
-        return self.compose("port", f"--index={replica}", service, str(port)).strip()
+    def url(self, offset: int = 0) -> str:
+        """Return the SDK's URL for a port of the published range."""
+        first = int(self.variables["MAGNETAR_PORTS"].partition("-")[0])
+        return f"magnetar://{LOOPBACK}:{first + offset}"
 
-    def url(self, service: str = "broker", replica: int = 1) -> str:
-        return f"magnetar://{self.published(service, 6650, replica)}"
+    def url_of(self, service: str) -> str:
+        return f"magnetar://{self.compose('port', service, '6650').strip()}"
+
+    def tool(self, *arguments: str) -> str:
+        token = "--env=MAGNETAR_TOKEN_FILE=/secrets/admin.token"
+        return self.compose("exec", "-T", token, "broker", "magnetar", *arguments)
+
+    def wait_until_healthy(self, servers: int, proxies: int = 2) -> None:
+        wait_until(lambda: self.compose("ps").count("(healthy)") == servers + proxies)
 
     def token(self, service: str = "broker") -> str:
         return self.compose("exec", "-T", service, "cat", "/secrets/admin.token").strip()
@@ -93,9 +116,9 @@ class Project:
         self.compose("down", "--volumes", "--remove-orphans", "--timeout=1")
 
     @contextmanager
-    def up(self) -> Iterator[Project]:
+    def up(self, *options: str) -> Iterator[Project]:
         try:
-            self.compose("up", "--detach")
+            self.compose("up", "--detach", *options)
             yield self
         except Exception:
             print(self.compose("logs", "--no-color", "--tail=30"))

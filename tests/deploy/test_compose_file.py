@@ -30,7 +30,7 @@ def test_a_service_has_nothing_that_only_one_container_of_a_machine_can_have(nam
     service = SERVICES[name]
 
     assert service.keys() & {"container_name", "networks", "network_mode", "hostname"} == set()
-    assert [port for port in service.get("ports", []) if "127.0.0.1:${MAGNETAR_" not in port] == []
+    assert [port for port in service.get("ports", []) if ":${MAGNETAR_" not in port] == []
 
 
 @pytest.mark.parametrize("file", ["docker-compose.yml", "two-sites.yml"])
@@ -44,13 +44,26 @@ def test_each_image_is_built_by_one_service_and_never_pulled(file: str) -> None:
     assert {one["pull_policy"] for one in own} == {"never"}
 
 
-def test_every_broker_has_a_port() -> None:
-    broker = SERVICES["broker"]
-    (ports,) = broker["ports"]
+@pytest.mark.parametrize("file", ["docker-compose.yml", "protocols.yml", "two-sites.yml"])
+def test_ports_are_published_on_loopback_by_default(file: str) -> None:
+    text = re.sub(r"\$\{\w+:-([^}]*)}", r"\1", (DEPLOY / file).read_text())
+    services = yaml.safe_load(text)["services"].values()
 
-    lowest, highest = re.findall(r"\d{4,}", ports.partition(":-")[2].partition("}")[0])
+    ports = [port for service in services for port in service.get("ports", [])]
+    assert {port.partition(":")[0] for port in ports} == {"127.0.0.1"}
 
-    assert broker["scale"].endswith(f":-{int(highest) - int(lowest) + 1}}}")
+
+@pytest.mark.parametrize("name", ["broker", "bookie"])
+def test_no_variable_of_scaling_changes_a_running_server(name: str) -> None:
+    definition = str(SERVICES[name] | {"scale": None})
+
+    assert re.findall("MAGNETAR_(?:PORTS|BROKERS|BOOKIES)", definition) == []
+
+
+def test_the_image_has_the_scripts() -> None:
+    dockerfile = (DEPLOY / "Dockerfile").read_text()
+
+    assert [x.name for x in (DEPLOY / "image").iterdir() if f"/{x.name} " not in dockerfile] == []
 
 
 def test_data_is_in_named_volumes() -> None:
@@ -63,7 +76,9 @@ def test_data_is_in_named_volumes() -> None:
     ]
 
     assert set(mounted) == set(FILE["volumes"])
-    assert all(name.endswith("secrets") for name in mounted if mounted.count(name) > 1)
+    assert all(
+        name.endswith(("secrets", "published")) for name in mounted if mounted.count(name) > 1
+    )
     assert "\nVOLUME" not in (DEPLOY / "Dockerfile").read_text()
 
 

@@ -69,10 +69,14 @@ def test_a_bookie_takes_its_own_disk_or_that_of_a_removed_container(
 
 @pytest.mark.parametrize(
     ("replica", "expected"),
-    [("2", "broker --id=broker-2 --kafka-listener=a=127.0.0.1:7002@7000\n"), ("3", "")],
+    [
+        ("2", "shop-broker-2 broker --id=broker-2 --kafka-listener=a=127.0.0.1:7002@7000\n"),
+        ("3", ""),
+    ],
 )
 def test_a_broker_takes_its_port_of_a_listener_s_range(tmp_path, replica, expected):
-    program(tmp_path, "magnetar", 'echo "$@"')
+    program(tmp_path, "getent", "echo 127.0.0.9 shop-broker-2.shop_default")
+    program(tmp_path, "magnetar", 'echo $MAGNETAR_BROKER_ADVERTISED "$@"')
     variables = {"REPLICA": replica, "KAFKA_LISTENER": "a=127.0.0.1:7001-7002@7000"}
 
     done = run(tmp_path, DEPLOY / "image/start-replica", "broker", **variables)
@@ -100,6 +104,29 @@ def test_zookeeper_knows_every_login_of_the_file(tmp_path):
         "QuorumLearner": f'username="new" password={new}',
     }
     assert "-Dzookeeper.fips-mode=false" in done.stdout
+
+
+@needs("openssl")
+def test_a_certificate_follows_its_hosts_unless_it_is_the_operators_own(tmp_path):
+    def certificate_for(hosts):
+        done = run(tmp_path, DEPLOY / "image/create-certificate", tmp_path, "shop", hosts)
+        assert done.returncode == 0, done.stderr
+        return (tmp_path / "node.pem").read_text()
+
+    def is_valid_for(host):
+        files = "-CAfile", tmp_path / "trusted.pem", tmp_path / "node.pem"
+        return not run(tmp_path, "openssl", "verify", "-verify_hostname", host, *files).returncode
+
+    first = certificate_for("")
+    (tmp_path / "trusted.pem").write_text((tmp_path / "ca.pem").read_text())
+    assert is_valid_for("shop-bookie-12") and not is_valid_for("mq.example.com")
+    assert certificate_for("") == first
+
+    second = certificate_for("*.example.com, ::1 127.0.0.2")
+    assert is_valid_for("mq.example.com")
+
+    (tmp_path / "ca.pem").write_text("another authority")
+    assert certificate_for("") == second
 
 
 def test_building_the_images_needs_only_docker(tmp_path):

@@ -27,10 +27,9 @@ def has_crossed(client: Client) -> bool:
 
 def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:
     ports = {f"MAGNETAR_{site}_PORT": str(free_port()) for site in ("EAST", "WEST")}
-    with Project(DEPLOY / "two-sites.yml", **ports).up() as project:
-        wait_until_joined(project)
+    with Project(DEPLOY / "two-sites.yml", **ports).up("--wait") as project:
         token = project.token("east-broker")
-        with connect(project.url("east-broker"), token) as east:
+        with connect(project.url_of("east-broker"), token) as east:
             publish(east, "orders", numbered(0, 1_000))
             with east.subscribe("orders", "s", initial_position=InitialPosition.Earliest) as first:
                 assert consume(first, 400) == numbered(0, 400)
@@ -38,7 +37,7 @@ def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:
 
         project.compose("kill", "east-broker", "east-bookie", "east-zookeeper")
 
-        with connect(project.url("west-broker"), token) as west:
+        with connect(project.url_of("west-broker"), token) as west:
             publish(west, "orders", numbered(1_000, 1_200))
             with west.subscribe("orders", "s") as second:
                 assert consume(second, 700) == numbered(400, 1_100)
@@ -46,5 +45,5 @@ def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:
             wait_until_joined(project)
             wait_until(lambda: has_crossed(west))
 
-        with connect(project.url("east-broker"), token) as east:
+        with connect(project.url_of("east-broker"), token) as east:
             assert consume(east.subscribe("orders", "s"), 100) == numbered(1_100, 1_200)

@@ -49,7 +49,6 @@ def _override(layout: Layout, subnet: IPv4Network, options: Path) -> dict[str, A
         return {
             "scale": count,
             "restart": "no",
-            "healthcheck": {"interval": "24h"},
             "entrypoint": ["sh", "-c", f"exec {command} $$(cat /options/$$(uname -n))"],
             "volumes": [f"{options}:/options:ro", *disks],
             "environment": {
@@ -69,6 +68,7 @@ def _override(layout: Layout, subnet: IPv4Network, options: Path) -> dict[str, A
             },
             "bookie": node(Role.BOOKIE, layout.bookies, BOOKIE_SETTINGS, disks),
             "broker": node(Role.BROKER, layout.brokers, {}, []),
+            "grpc": {"scale": 0},
             "http": {"scale": 0},
             # Also keeps the disks mounted while all bookies are down.
             "tools": {
