@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -67,6 +67,10 @@ test: $(installed) ## Run what every change must pass: style, types, architectur
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
 	@$(python) -m pytest -n 3 -m "extended and not slow"
+
+test-compose: bytecode ## Run the README's cluster in your Docker engine, kill its brokers, and scale it
+	@docker info >/dev/null || { echo "no Docker engine responds; start one, or see scripts/private-engine" >&2; exit 1; }
+	@$(python) -m pytest -m compose tests/deploy tests/chaos/test_runs.py
 
 test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
 	@status=0; $(python) -m pytest -n 2 $(by_file) -m "not alone" || status=$$?; \

@@ -39,3 +39,23 @@ jobs:
         uses: ./.github/actions/keep-logs
         with:
           name: test-${{ matrix.python }}
+
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    env:
+      PYTEST_ADDOPTS: --require-programs
+      MAGNETAR_BASE_IMAGE: debian:bookworm-slim
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+        with:
+          system-packages: compose
+      # Without root, the chaos scenario is skipped.
+      - run: sudo --preserve-env env PATH="$PATH" make test-compose
+      - if: failure()
+        uses: ./.github/actions/keep-logs
+        with:
+          name: compose
