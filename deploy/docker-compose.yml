@@ -95,6 +95,7 @@ services:
     environment:
       MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
       MAGNETAR_BOOKIE_HOST: 0.0.0.0
+      MAGNETAR_BOOKIE_ADVERTISED: # by default the container's name
       MAGNETAR_BOOKIE_ACCESS_CONTROL: enforce
       MAGNETAR_BOOKIE_SUPERUSER: admin
       MAGNETAR_BOOKIE_METRICS_ROLE: prometheus
@@ -120,7 +121,9 @@ services:
     environment:
       MAGNETAR_METADATA: zk://zookeeper:2181,zookeeper-2:2181,zookeeper-3:2181/magnetar
       MAGNETAR_BROKER_HOST: 0.0.0.0
+      MAGNETAR_BROKER_ADVERTISED: # by default the container's name
       MAGNETAR_BROKER_HTTP_PORT: "8000"
+      MAGNETAR_BROKER_RELAYS: "100000" # any stream from the host may need one
       MAGNETAR_BROKER_PUBLISHED_ADDRESSES: /published
       # Set one in .env to serve that protocol to other containers. protocols.yml sets all five.
       MAGNETAR_BROKER_PULSAR_PORT:

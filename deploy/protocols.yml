@@ -1,6 +1,7 @@
 # Offers Kafka's, Pulsar's, RabbitMQ's, MQTT's and RocketMQ's protocols to the host. See README.md.
 #
-#     docker compose -f docker-compose.yml -f protocols.yml up --detach
+#     echo 'COMPOSE_FILE=${COMPOSE_FILE:-docker-compose.yml}:protocols.yml' >>.env
+#     docker compose up --detach --wait
 services:
   broker:
     environment:

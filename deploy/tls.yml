@@ -1,6 +1,7 @@
 # Requires TLS on all ports of brokers and bookies. See README.md.
 #
-#     docker compose -f docker-compose.yml -f tls.yml up --detach --wait
+#     echo 'COMPOSE_FILE=${COMPOSE_FILE:-docker-compose.yml}:tls.yml' >>.env
+#     docker compose up --detach --wait
 services:
   # Creates an authority and a certificate, unless /secrets/tls has your own.
   certificate:

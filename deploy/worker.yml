@@ -10,7 +10,7 @@ services:
     environment:
       MAGNETAR_SERVICE_URL: ${WORKER_SERVICE_URL:-magnetar://broker:6650}
       MAGNETAR_TLS_TRUST_CERTS: /published/ca.pem # read only for a URL with TLS
-      MAGNETAR_TOKEN: ${WORKER_TOKEN:?create a token for the worker, see README.md}
+      MAGNETAR_TOKEN: ${WORKER_TOKEN} # see README.md; Compose warns if it is not set
     depends_on:
       broker: { condition: service_healthy }
     restart: unless-stopped

@@ -192,6 +192,21 @@ def test_a_broker_without_zookeeper_keeps_its_connections(host):
             assert asks_for_health(new)
 
 
+def test_a_bookie_is_not_taken_for_a_broker(host):
+    proxy = f"{host.project.name}-wrong-proxy"
+    host.project.compose(
+        "run",
+        "--detach",
+        "--no-deps",
+        f"--name={proxy}",
+        "--entrypoint=forward-ports",
+        "http",
+        "8000=bookie:8000",
+    )
+
+    wait_until(lambda: output_of("sh", "-c", f"docker logs {proxy} 2>&1").count("is DOWN") >= 3)
+
+
 def run_worker(host, **variables) -> None:
     host.project.files += (DEPLOY / "worker.yml",)
     host.project.variables |= {"WORKER_TOKEN": host.token, "MAGNETAR_WORKERS": "1", **variables}
