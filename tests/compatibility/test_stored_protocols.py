@@ -149,9 +149,9 @@ async def test_schemas_keep_their_versions_and_ids(start, written: dict):
         assert json.loads(by_id["schema"])["name"] == "Keg"
 
 
-async def tables(client: Client) -> dict[str, dict]:
+async def tables(client: Client, topics) -> dict[str, dict]:
     found = {}
-    for topic in (*COMPACTED, "compact-lag"):
+    for topic in topics:
         async with await client.create_table_view(topic) as table:
             found[topic] = dict(table)
     return found
@@ -160,19 +160,24 @@ async def tables(client: Client) -> dict[str, dict]:
 async def test_compacted_topics_lose_nothing_in_a_year(start, request):
     """Release 0.3.0 applies neither `retention.ms` to compacted values, nor a compaction lag."""
     expected = dict.fromkeys((*COMPACTED, "compact-lag"), TABLE)
+    is_of_0_3 = request.node.callspec.params["release"] == "release-0.3.0"
+    if not is_of_0_3:
+        async with start() as server:
+            assert await tables(server.client, expected) == expected
+        del expected["compact-delete"]  # it keeps values for a minute
     async with start(365 * 24 * HOUR_MS) as server, kafka.connected(server.kafka) as raw:
         client = server.client
-        assert await tables(client) == expected
+        assert await tables(client, expected) == expected
 
         async def has_retention_run() -> bool:
             return not (await client.admin.topics.stats("expiring-partition-0")).messages
 
         await eventually(has_retention_run)
-        if request.node.callspec.params["release"] == "release-0.3.0":
+        if is_of_0_3:
             assert [*(await raw.values("compact-lag")).values()] == [
                 value for _, value in COMPACTED_CHANGES + LATER_CHANGES
             ]
-        for topic in COMPACTED:
+        for topic in filter(expected.__contains__, COMPACTED):
             await compact(client, topic)
     async with start(366 * 24 * HOUR_MS) as server:
-        assert await tables(server.client) == expected
+        assert await tables(server.client, expected) == expected
