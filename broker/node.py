@@ -117,7 +117,6 @@ class BrokerNode:
                 tls, lambda: () if self.broker is None else self.broker.directory.all()
             )
         )
-        self._probe = GrpcProbe(self._open_channel)
         self._peers = Peers(
             settings.limits.administration.timeout_s, lambda: self._access, self._open_channel
         )
@@ -258,7 +257,7 @@ class BrokerNode:
             peers=clusters,
             clock=self._clock,
             random=self._random,
-            probe=self._probe,
+            probe=GrpcProbe(self._open_channel),
             address=self.address,
             more_addresses=self._more_addresses(),
             access=self._access,
@@ -296,7 +295,6 @@ class BrokerNode:
         await self.broker.start(
             Sharing(
                 self._store,
-                self.broker.parts.metadata_cache,
                 self.broker.peers,
                 self._peer_links.transport,
                 self._clock,
@@ -401,7 +399,6 @@ class BrokerNode:
         for handler in self._handlers:
             await handler.close(self.settings.limits.close_grace_s)
         await self._peers.close()
-        await self._probe.close()
         if self._peer_links is not None:
             await self._peer_links.close()
         self._resolver.stop()
@@ -421,7 +418,6 @@ class BrokerNode:
         for handler in self._handlers:
             await handler.close(None)
         await self._peers.close()
-        await self._probe.close()
         if self._peer_links is not None:
             await self._peer_links.close()
         if self._client is not None:

@@ -109,7 +109,8 @@ class Tree:
         """Replace a node's value if `version` is current. Raises NotFound or BadVersion."""
         check_value(path, value)
         check_version(version)
-        self._check_guard(guard)
+        if guard is not None:
+            self._check_current(guard.path, self._node(guard.path), guard.version)
         node = self._node(path)
         self._check_current(path, node, version)
         node.value = value
@@ -121,7 +122,8 @@ class Tree:
 
         Raises NotFound, BadVersion or NotEmpty.
         """
-        self._check_guard(guard)
+        if guard is not None:
+            self._check_current(guard.path, self._node(guard.path), guard.version)
         node = self._node(path)
         if path == "/":
             raise InvalidArgument("the root of the metadata cannot be deleted")
@@ -165,11 +167,6 @@ class Tree:
         if node is None:
             raise NotFound(f"{path} does not exist")
         return node
-
-    def _check_guard(self, guard: Guard | None) -> None:
-        if guard is not None:
-            self._check_current(guard.path, self._node(guard.path), guard.version)
-            self._check_guard(guard.outer)
 
     def _check_current(self, path: str, node: Node, version: int) -> None:
         if node.version != version:

@@ -54,14 +54,10 @@ class OffsetState:
 
     def mark(self, end_ordinal: int) -> TimeMarked | None:
         """Add a mark at the end of the log and return it, unless it is not needed."""
-        if (mark := self._next_mark(end_ordinal)) is not None:
-            self._add(mark)
-        return mark
-
-    def _next_mark(self, end_ordinal: int) -> TimeMarked | None:
         if not self.is_indexed or (self._marks and self._marks[-1].ordinal == end_ordinal):
             return None
-        return TimeMarked(end_ordinal, self.latest_ms)
+        self._add(mark := TimeMarked(end_ordinal, self.latest_ms))
+        return mark
 
     def search_from(self, time_ms: int) -> int:
         """Return an ordinal below which all timestamps are earlier than `time_ms`."""
@@ -93,9 +89,7 @@ class OffsetState:
                 self._add(record)
 
     def snapshot(self, end_ordinal: int) -> Iterator[OffsetRecord]:
+        self.mark(end_ordinal)
         if self.start:
             yield StartMoved(self.start)
         yield from self._marks
-        # It is not added: if the snapshot is discarded, the next checkpoint must write it.
-        if (mark := self._next_mark(end_ordinal)) is not None:
-            yield mark

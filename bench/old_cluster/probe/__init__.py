@@ -1,1 +1,0 @@
-"""On the path of the servers, so that Python imports `sitecustomize`."""
