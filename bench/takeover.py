@@ -32,7 +32,8 @@ def takeover(outer: ProcessCluster, quick: bool) -> Figures:
     """Measure how long one client with default timeouts needs to publish to every topic again.
 
     A run measures this tree's servers and the last release's, in alternating order and with this
-    tree's SDK. `speedup` is the ratio of the two times.
+    tree's SDK. With brokers that lack LookupTopics, it makes one call per lookup, as the SDK of
+    release 0.4.0 does. `speedup` is the ratio of the two times.
     """
     count, parent = QUICK_TOPICS if quick else TOPICS, outer.directory.parent
     with tempfile.TemporaryDirectory(dir=parent) as folder:

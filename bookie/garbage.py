@@ -19,6 +19,8 @@ from typing import Final
 
 from bookie.compaction import CompactionResult, Compactor
 from bookie.storage import BookieStorage
+from bookie.yielding import with_yields
+from magnetar.concurrency.together import all_done
 from magnetar.errors import MetadataError, StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -115,7 +117,7 @@ class GarbageCollector:
         """
         async with self._lock:
             ledgers = await self._storage.ledger_ids() if full_scan else self._stored()
-            deleted, complete = await self._delete_absent(self._by_list(ledgers, full_scan))
+            deleted, complete = await self._delete_absent(await self._by_list(ledgers, full_scan))
             if full_scan:
                 now_ms = self._clock.wall_ms()
                 await self._storage.states.prune_tombstones(now_ms - TOMBSTONE_AGE_MS)
@@ -131,10 +133,10 @@ class GarbageCollector:
         """
         return sorted(self._storage.files.usage.ledgers())
 
-    def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
+    async def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
         """Group the ledgers by their metadata folder, and return the groups to check this round."""
         lists: dict[int, list[LedgerId]] = {}
-        for ledger_id in ledgers:
+        async for ledger_id in with_yields(ledgers):
             lists.setdefault(ledger_id >> FOLDER_BITS, []).append(ledger_id)
         found = list(lists.values())
         if full_scan or len(found) <= NEWEST_LISTS + OTHER_LISTS:
@@ -174,14 +176,18 @@ class GarbageCollector:
     async def _absent(self, suspects: list[LedgerId]) -> list[LedgerId]:
         """Return the given ledgers whose metadata has been missing for at least `absent_for_s`."""
         absent = []
-        for ledger_id in suspects:
+
+        async def check(ledger_id: LedgerId) -> None:
             since_s = self._absent_since_s.pop(ledger_id, None)
             requested_s = self._clock.monotonic_s()
             if await self._exists(ledger_id):
-                continue
+                return
             if since_s is None:
                 since_s = self._clock.monotonic_s()
             if requested_s - since_s >= self._absent_for_s:
                 absent.append(ledger_id)
             self._absent_since_s[ledger_id] = since_s
+
+        await check(suspects[0])  # alone, because it may find and record a restore of the metadata
+        await all_done(map(check, suspects[1:]))
         return absent

@@ -23,6 +23,8 @@ CACHED_OVERHEAD_BYTES: Final = 400
 """The memory that a cached entry uses besides its body."""
 GROUPED_OVERHEAD_BYTES: Final = 100
 """The same for each further entry of a group."""
+FLUSH_RECORDS: Final = 50_000
+"""The records between two flushes of the index. Small ones take long to replay for their bytes."""
 
 _log = logging.getLogger(__name__)
 
@@ -48,6 +50,7 @@ class Indexer:
         self._pause: asyncio.TimerHandle | None = None
         self._cached: deque[LogRecord] = deque()
         self._since_flush_bytes = 0
+        self._since_flush_records = 0
         self.waiting_bytes = 0
         self.cached_bytes = 0
         self.failing = False
@@ -200,13 +203,18 @@ class Indexer:
             item.stage = INDEXED
             self.waiting_bytes -= size
             self._since_flush_bytes += size
+            self._since_flush_records += 1
             if item.kind == RecordKind.ADD:
                 self.cached_bytes += _cached_bytes(item)
                 self._cached.append(item)
             elif item.kind == RecordKind.LEDGER_STATE:
                 self._table.unpin(item.ledger_id)
         self.evict(self._limits.cache_bytes)
-        if self._since_flush_bytes >= self._limits.index_flush_bytes:
+        if (
+            self._since_flush_bytes >= self._limits.index_flush_bytes
+            or self._since_flush_records >= FLUSH_RECORDS
+        ):
+            self._since_flush_records = 0
             self._since_flush_bytes = 0
             self._index.flush_soon()
 

@@ -42,10 +42,12 @@ from magnetar.runtime.network import Address, Network, announced
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
+from metadata.polled_nodes import PolledFolders
 from metadata.restorations import Restorations
 from metadata.shutdown import unregister_on_stop
 from metadata.store import MetadataStore, SessionState
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
+from serverlib.loop_turns import PROCESS_TURNS
 
 _RETRY_S: Final = 0.5
 
@@ -96,7 +98,8 @@ class BookieNode:
         self._clock = clock
         self._random = random_
         self._bookies = BookieRepository(store)
-        self._ledgers = LedgerRepository(store)
+        self._ledger_folders = PolledFolders(store)
+        self._ledgers = LedgerRepository(store, self._ledger_folders)
         self._assemble(index)
         self._restorations = Restorations(store)
         self._unclaimed = UnclaimedLedgers(store)
@@ -281,6 +284,7 @@ class BookieNode:
         self.storage.space.on_free_bytes = self._announce_soon
         await self._announce()
         self._cancel_watch = self._store.on_session(self._session_changed)
+        PROCESS_TURNS.on_change = self._announce_soon
         self._tasks += [
             asyncio.create_task(self._announce_forever(), name="bookie announce"),
             asyncio.create_task(self.garbage.run(), name="bookie garbage"),
@@ -308,7 +312,7 @@ class BookieNode:
         disk_check = DiskCheck(
             name, self.storage, self._compactor, parts, status, self._check_small_files
         )
-        service = RepairService(name, self.storage, disk_check, parts, status)
+        service = RepairService(name, self.storage, disk_check, parts, status, self._ledger_folders)
         await service.follow_roster()  # a leaving bookie must not register as writable
         self._tasks.append(asyncio.create_task(service.run(), name="bookie repair"))
 
@@ -329,10 +333,12 @@ class BookieNode:
 
     async def _stop_serving(self) -> None:
         self._cancel_watch()
+        PROCESS_TURNS.on_change = None
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
+        self._ledger_folders.clear()
         await self._repair_links.aclose()
         if self.registered:
             await unregister_on_stop(self._store, self._bookies.unregister(self.settings.bookie_id))
@@ -410,6 +416,7 @@ class BookieNode:
             limbo=self.storage.states.node_state.in_limbo,
             free_bytes=self.storage.space.rough_free_bytes,
             total_bytes=self.storage.disk.total_bytes(),
+            stalling_turn_ms=PROCESS_TURNS.stalling_turn_ms,
         )
         if self._admin_address is not None and self.settings.advertised is not None:
             admin = Address(self.settings.advertised.host, self._admin_address.port)

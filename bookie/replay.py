@@ -99,7 +99,8 @@ class Replay:
         self._outcome = ReplayOutcome(reported_mark=reported_mark)
         self._batch = IndexBatch()
         self._reached: LogPosition | None = None
-        self._deleted: set[LedgerId] = set()
+        self._deleted: dict[LedgerId, bool] = {}
+        """Whether each ledger in the replayed part of the log has a tombstone."""
         self._listed: tuple[FileId, ...] | None = None
         self._tail: list[FoundCommit] = []
         self._damages: list[Damage] = []
@@ -153,9 +154,6 @@ class Replay:
         files = index.files()
         if files is not None:
             self._listed = parse_files(files)
-        for ledger_id, state in index.states():
-            if LedgerState.decode(state).deleted:
-                self._deleted.add(ledger_id)
         for file_id, ledger_id, size in index.usage():
             if file_id not in self._files:
                 self._batch.usage[file_id, ledger_id] = 0  # it was deleted just before a crash
@@ -256,10 +254,16 @@ class Replay:
         if len(self._batch.locations) >= _BATCH_RECORDS:
             self._write()
 
+    def _is_deleted(self, ledger_id: LedgerId) -> bool:
+        if ledger_id not in self._deleted:
+            state = None if self._outcome.index_rebuilt else self._index.state(ledger_id)
+            self._deleted[ledger_id] = state is not None and LedgerState.decode(state).deleted
+        return self._deleted[ledger_id]
+
     def _apply_add(self, file_id: FileId, record: FoundRecord) -> None:
         header = record.header
         ledger_id = header.ledger_id
-        if ledger_id in self._deleted:
+        if self._is_deleted(ledger_id):
             return
         entry_ids: Sequence[int] = header.entry_ids
         if not record.body_is_intact:
@@ -281,8 +285,8 @@ class Replay:
         if known is not None:
             state = state.merged(LedgerState.decode(known))
         self._batch.states[ledger_id] = state.encode()
-        if state.deleted and ledger_id not in self._deleted:
-            self._deleted.add(ledger_id)
+        if state.deleted and not self._is_deleted(ledger_id):
+            self._deleted[ledger_id] = True
             for file_id in self._files.usage.files_of(ledger_id):
                 self._batch.usage[file_id, ledger_id] = 0
             self._files.usage.drop_ledger(ledger_id)

@@ -15,6 +15,7 @@ import logging
 import shutil
 import struct
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +34,7 @@ _POSITION = struct.Struct(">QQ")
 _SIZE = struct.Struct(">Q")
 _HIGHEST: Final = 2**64 - 1
 _WRITE_BUFFER_BYTES: Final = 16 << 20
+_KEYS_CHECKED_AT_START: Final = 1_024
 _UNREADABLE: Final = ".unreadable"
 """The suffix of the marker file that flags a damaged index. It is next to the index folder."""
 
@@ -72,7 +74,7 @@ class RocksIndex:
         self._options.disable_wal = True  # type: ignore[method-assign, assignment]
 
     def _open(self, folder: Path) -> RocksFolder:
-        """Open the database, and read the keys needed at startup to detect damage early."""
+        """Open the database, and read the first keys of each kind to detect damage early."""
         files = RocksFolder(
             folder,
             write_buffer_bytes=_WRITE_BUFFER_BYTES,
@@ -81,7 +83,7 @@ class RocksIndex:
         )
         try:
             for prefix in (b"s", b"u", b"n", b"f", b"p"):
-                for _ in files.scan(prefix):
+                for _ in islice(files.scan(prefix), _KEYS_CHECKED_AT_START):
                     pass
         except CorruptRecord:
             files.close()

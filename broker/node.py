@@ -117,6 +117,7 @@ class BrokerNode:
                 tls, lambda: () if self.broker is None else self.broker.directory.all()
             )
         )
+        self._probe = GrpcProbe(self._open_channel)
         self._peers = Peers(
             settings.limits.administration.timeout_s, lambda: self._access, self._open_channel
         )
@@ -257,7 +258,7 @@ class BrokerNode:
             peers=clusters,
             clock=self._clock,
             random=self._random,
-            probe=GrpcProbe(self._open_channel),
+            probe=self._probe,
             address=self.address,
             more_addresses=self._more_addresses(),
             access=self._access,
@@ -295,6 +296,7 @@ class BrokerNode:
         await self.broker.start(
             Sharing(
                 self._store,
+                self.broker.parts.metadata_cache,
                 self.broker.peers,
                 self._peer_links.transport,
                 self._clock,
@@ -399,6 +401,7 @@ class BrokerNode:
         for handler in self._handlers:
             await handler.close(self.settings.limits.close_grace_s)
         await self._peers.close()
+        await self._probe.close()
         if self._peer_links is not None:
             await self._peer_links.close()
         self._resolver.stop()
@@ -418,6 +421,7 @@ class BrokerNode:
         for handler in self._handlers:
             await handler.close(None)
         await self._peers.close()
+        await self._probe.close()
         if self._peer_links is not None:
             await self._peer_links.close()
         if self._client is not None:

@@ -797,6 +797,14 @@ class BrokerLimits:
         GIB,
         "Size at which a topic's state ledger is replaced by a snapshot, if that saves space.",
     )
+    state_snapshot_records: int = setting(
+        256,
+        1,
+        1_000_000,
+        "Number of small state records, such as acknowledgements, after which a topic appends a"
+        " snapshot. Lower values make topics load faster, but write more. A topic with much state"
+        " waits until its replay would take four times as long as that of its last snapshot.",
+    )
     state_ledgers: int = setting(
         8, 1, 100, "Maximum number of state ledgers per topic before a snapshot replaces them."
     )
@@ -983,7 +991,7 @@ class BrokerLimits:
         30.0,
         1,
         3_600,
-        "Timeout for loading a topic.",
+        "How long the load of a topic may make no progress before it fails.",
         section="Loading, moving and scanning topics",
     )
     drain_timeout_s: float = setting(
@@ -1011,14 +1019,18 @@ class BrokerLimits:
         " there are more, they take turns.",
     )
     probe_timeout_s: float = setting(
-        0.3, 0.01, 60, "Timeout for checking whether another broker is alive."
+        0.3,
+        0.01,
+        60,
+        "Timeout for checking whether another broker is alive. A busy broker only has to complete"
+        " the handshake of a connection in this time.",
     )
     takeovers_per_second: float = setting(
         200.0,
         1,
         100_000,
         "Maximum number of topics per second that are taken over from an unresponsive broker. The"
-        " remaining topics wait until its metadata session ends.",
+        " remaining topics wait for their turn, or until its metadata session ends.",
     )
     takeover_pause_s: float = setting(
         5.0, 0.1, 3_600, "Minimum time between two takeovers of the same topic."

@@ -41,6 +41,7 @@ The logs of a topic:
 - ``chain``: rolls over from one ledger to the next
 - ``managed_log``: stores the messages, like Pulsar's managed ledger
 - ``state_log``: stores the topic's state, such as consumers' acknowledgements
+- ``state_snapshot``, ``state_tail``: a snapshot in that log, and the search for the last one
 - ``schedule_log``, ``schedule_runs``: store the delayed messages
 - ``compacted_store``: stores the compacted messages
 - ``retained_store``: stores the retained MQTT messages
@@ -50,6 +51,7 @@ The logs of a topic:
 - ``offloaded_ledgers``: moves closed ledgers to an object store
 - ``moved_ledgers``: finds the objects that a restored or outdated record does not name
 - ``doomed_ledgers``: deletes the ledgers that were removed from a topic
+- ``load_admission``: admits the loads of topics by their work
 - ``warm_start``: prepares a broker to take over a topic quickly
 
 The subpackage ``repair`` re-replicates ledgers, ``offload`` stores them as objects, and ``backup``

@@ -17,6 +17,7 @@ from ledger.fresh_id import FreshIds, ReservedId
 from ledger.health import BookieHealth
 from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
+from ledger.load_admission import current_load
 from ledger.open_writers import OpenWriters
 from ledger.placement import Placement
 from ledger.quorum import Quorums
@@ -106,9 +107,12 @@ class ReadHandle:
         return await self._read(first_entry, max_entries, max_bytes)
 
     async def _read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[StoredEntry]:
-        return await self._range_reader.read(
+        entries = await self._range_reader.read(
             self.metadata, first, self.last_entry, max_entries, max_bytes
         )
+        if (load := current_load()) is not None:
+            await load.count_read(len(entries), sum([len(entry.body) for entry in entries]))
+        return entries
 
     async def _refreshed(self) -> bool:
         try:

@@ -36,6 +36,7 @@ from ledger.quorum import Quorums
 from ledger.retained_store import RetainedStore
 from ledger.schedule_log import ScheduleLog
 from ledger.state_log import StateLog
+from ledger.state_tail import StateTail
 from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
 from ledger.warm_start import WarmStart
 from ledger.wire import StoredEntry
@@ -82,7 +83,7 @@ class ManagedLog(LogPositions):
         ledgers: LedgerStore,
         clock: Clock,
         policy: LogPolicy,
-        state_records: Sequence[bytes],
+        state_records: StateTail,
         schedule_readers: Sequence[ReadHandle],
         on_fenced: Callable[[LedgerError], None],
         offloading: Offloading | None = None,

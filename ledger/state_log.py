@@ -1,33 +1,31 @@
 """The log of a topic's state, such as consumers' acknowledgements.
 
-The topic's metadata lists the log's ledgers, and a new owner replays them in order. From time to
-time, a snapshot of the state is written to a new ledger. Only when it is complete does that ledger
-replace the old ones in the list. So after a crash at any moment, either the old ledgers or the
-snapshot are in effect (M4).
+The topic's metadata lists the log's ledgers. A new owner replays the last snapshot in them, and the
+records after it (M20). To free space, a snapshot is sometimes written to a new ledger. Only when it
+is complete does that ledger replace the old ones in the list. So after a crash at any moment,
+either the old ledgers or the snapshot are in effect (M4).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
 
 from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import BeforeRetry, LedgerStore, LedgerWriterHandle, ReadHandle
 from ledger.quorum import Quorums
+from ledger.state_snapshot import BYTES_PER_RECORD, Snapshot, encode_snapshot, replay_cost
+from ledger.state_tail import StateTail, joined, read_tail
 from ledger.topic_record import OwnedTopic
 from magnetar.errors import EntryNotFound, LedgerError, LedgerFenced
-from magnetar.ids import EntryId, LedgerId
+from magnetar.ids import LedgerId
 from metadata.ledgers import STATE_PROPERTIES, LedgerState
 from metadata.topics import TopicRecord
 
-REPLAY_ENTRIES: Final = 4096
-REPLAY_BYTES: Final = 4 << 20
-
-ReadAhead = dict[LedgerId, list[bytes]]
+ReadAhead = dict[LedgerId, StateTail]
 """A topic's state records by ledger, read in advance before this broker takes over the topic.
 
 The records stay valid after the takeover, because confirmed entries never change.
@@ -45,12 +43,12 @@ class StateLog:
         owned: OwnedTopic,
         ledgers: LedgerStore,
         quorums: Callable[[], Quorums],
-        recovered: Sequence[bytes],
+        recovered: StateTail,
         on_fenced: Callable[[LedgerError], None],
     ) -> None:
         self._owned = owned
         self._ledgers = ledgers
-        self._recovered: list[bytes] = [*recovered]
+        self._recovered = recovered.records
         self._chain = LedgerChain(
             f"state of {owned.record.name}",
             ledgers,
@@ -60,8 +58,11 @@ class StateLog:
             on_fenced,
             STATE_PROPERTIES,
         )
-        self.size_bytes = sum(map(len, recovered))
-        """The number of bytes that a replay would read."""
+        self.size_bytes = recovered.size_bytes
+        """The size of all entries in the state ledgers."""
+        self.replay_cost = replay_cost(recovered.records)
+        """The work of the next owner's replay, in bytes."""
+        self.recovered_snapshot_cost = recovered.snapshot_cost or 0
 
     @classmethod
     async def recover(
@@ -70,8 +71,8 @@ class StateLog:
         ledgers: LedgerStore,
         read: ReadAhead,
         before_retry: BeforeRetry | None = None,
-    ) -> list[bytes]:
-        """Recover a topic's state ledgers, and return their records.
+    ) -> StateTail:
+        """Recover a topic's state ledgers, and return the records to replay.
 
         `read` holds the records that `read_ahead` has already fetched, which are not read again.
         Raises RecoveryAborted or EntryUnknown.
@@ -79,9 +80,10 @@ class StateLog:
         readers = await asyncio.gather(
             *(ledgers.recover(one, before_retry) for one in state_ledgers)
         )
-        for reader in readers:
-            await _read_remaining(reader, read)
-        return [record for ledger_id in state_ledgers for record in read[ledger_id]]
+        by_id = dict(zip(state_ledgers, readers, strict=True))
+        return await _since_snapshot(
+            state_ledgers, lambda ledger_id: _read_remaining(by_id[ledger_id], read)
+        )
 
     @classmethod
     async def read_ahead(
@@ -91,8 +93,11 @@ class StateLog:
 
         The records are added to the `read` dictionary. Raises LedgerNotFound or EntryUnknown.
         """
-        for ledger_id in state_ledgers:
-            await _read_remaining(await ledgers.open(ledger_id), read)
+
+        async def tail_of(ledger_id: LedgerId) -> StateTail:
+            return await _read_remaining(await ledgers.open(ledger_id), read)
+
+        await _since_snapshot(state_ledgers, tail_of)
 
     @classmethod
     async def preview(cls, state_ledgers: Sequence[LedgerId], ledgers: LedgerStore) -> list[bytes]:
@@ -101,13 +106,16 @@ class StateLog:
         They include all confirmed ones, and maybe others, so they are only for reports (R15).
         Raises LedgerNotFound or EntryUnknown.
         """
-        read: ReadAhead = {}
-        for one in state_ledgers:
-            await _read_remaining(reader := await ledgers.open(one), read)
+
+        async def tail_of(ledger_id: LedgerId) -> StateTail:
+            reader = await ledgers.open(ledger_id)
+            tail = await read_tail(reader)
             if reader.metadata.state is not LedgerState.CLOSED:
                 with suppress(EntryNotFound):  # nothing after a missing entry was confirmed
-                    await _read_remaining(await ledgers.preview(one), read)
-        return [record for records in read.values() for record in records]
+                    await tail.catch_up(await ledgers.preview(ledger_id))
+            return tail
+
+        return (await _since_snapshot(state_ledgers, tail_of)).records
 
     @property
     def pending_bytes(self) -> int:
@@ -131,16 +139,29 @@ class StateLog:
     def append(self, record: bytes, on_done: OnAppended) -> None:
         """Append a record. `on_done` is called as in `ManagedLog.append`."""
         self.size_bytes += len(record)
+        self.replay_cost += len(record) + BYTES_PER_RECORD
         self._chain.append(record, on_done)
+
+    def append_snapshot(self, records: Sequence[bytes]) -> None:
+        """Append one entry that replaces everything before it. Do not call it during `compact`.
+
+        Nothing waits for it: the earlier records stay in effect until it is stored.
+        """
+        entry = encode_snapshot(Snapshot(records, earlier_bytes=self.size_bytes))
+        self.size_bytes += len(entry)
+        self.replay_cost = replay_cost(records)
+        self._chain.append(entry, lambda _result: None)
 
     async def compact(self, snapshot_records: Sequence[bytes]) -> None:
         """Replace everything appended before this call with the snapshot.
 
         Later appends follow the snapshot. Raises LedgerFenced, LedgerClosed or ConnectionLoss.
         """
-        before = self.size_bytes
+        freed_bytes = self.size_bytes - sum(map(len, snapshot_records))
+        saved_cost = self.replay_cost - replay_cost(snapshot_records)
         await self._chain.replace_with_snapshot([*snapshot_records])
-        self.size_bytes += sum(map(len, snapshot_records)) - before
+        self.size_bytes -= freed_bytes
+        self.replay_cost -= saved_cost
 
     async def close(self) -> None:
         """Store the pending entries and reject further appends."""
@@ -180,11 +201,24 @@ class StateLog:
         await delete_doomed(self._owned, self._ledgers)
 
 
-async def _read_remaining(reader: ReadHandle, read: ReadAhead) -> None:
-    records = read.setdefault(reader.ledger_id, [])
-    while len(records) <= reader.last_entry:
-        entries = await reader.read(EntryId(len(records)), REPLAY_ENTRIES, REPLAY_BYTES)
-        records.extend(entry.body for entry in entries)
+async def _since_snapshot(
+    state_ledgers: Sequence[LedgerId], tail_of: Callable[[LedgerId], Awaitable[StateTail]]
+) -> StateTail:
+    """Read the ledgers from the newest, until one has a snapshot."""
+    tails: list[StateTail] = []
+    for ledger_id in reversed(state_ledgers):
+        tails.append(await tail_of(ledger_id))
+        if tails[-1].snapshot_cost is not None:
+            break
+    return joined(tails)
+
+
+async def _read_remaining(reader: ReadHandle, read: ReadAhead) -> StateTail:
+    if reader.ledger_id in read:
+        await read[reader.ledger_id].catch_up(reader)
+    else:
+        read[reader.ledger_id] = await read_tail(reader)
+    return read[reader.ledger_id]
 
 
 def _with_state_ledger(

@@ -9,6 +9,7 @@ The store, in reading order:
 - `zookeeper`: the implementation on ZooKeeper
 - `embedded`: an implementation that runs inside one process
 - `served`: a TCP server and client for the embedded store
+- `cached`: a read-only store that reads each node once per change
 - `open`: opens a store by its URL
 - `cas`: compare-and-set writes that are retried safely if the response is lost
 - `paths`: the path of every node
@@ -20,6 +21,8 @@ Repositories:
 - `topics`: the owner and ledgers of each topic
 - `unloaded_state`: the size and backlogs of a topic that no broker has loaded
 - `topic_nodes`: keeps late writes for a deleted topic away from a new topic of the same name
+- `bucket_guards`: does the same after the topic's bucket was deleted too
+- `empty_folders`: deletes the folders of deleted namespaces and tenants
 - `ledger_pages`: splits a topic's long ledger list over several nodes
 - `partitioned_topics`: the number of partitions of each topic
 - `compaction`: the part of a topic's record about its compacted messages
@@ -64,6 +67,8 @@ Helpers:
 
 - `registration`: the ephemeral nodes with which bookies and brokers register
 - `directory`: a cache of those registrations
+- `polled_nodes`: a cache for nodes that are read periodically
+- `batching`: starts many reads together
 - `callbacks`: lists of callbacks and watches
 - `tree`: the embedded store's in-memory tree of nodes
 - `rocks`: the RocksDB wrapper

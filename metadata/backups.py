@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, fields, replace
 from enum import StrEnum
+from functools import partial
 from typing import Any, Final
 
 from magnetar.errors import (
@@ -19,6 +20,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import LedgerId
 from metadata import paths
+from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, create_settled, delete_settled, put_settled
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore, child_names
@@ -275,6 +277,9 @@ class DeferredLedgers:
             await delete_settled(self._store, paths.deferred_ledger(ledger_id))
 
     async def list(self) -> AsyncIterator[LedgerId]:
-        for bucket in await child_names(self._store, paths.DEFERRED_LEDGERS):
-            for name in await child_names(self._store, f"{paths.DEFERRED_LEDGERS}/{bucket}"):
+        children = partial(child_names, self._store)
+        folder = paths.DEFERRED_LEDGERS
+        buckets = [f"{folder}/{name}" for name in await children(folder)]
+        async for _, names in in_batches(children, buckets):
+            for name in names:
                 yield LedgerId(int(name))

@@ -44,10 +44,13 @@ class BookieRegistration:
     """The approximate free space on the bookie's disk, or 0 if unknown."""
     total_bytes: int = 0
     """The size of the bookie's disk, or 0 if unknown."""
+    stalling_turn_ms: int = 0
+    """The longest turn of the bookie's event loop, while it has many long ones."""
 
 
 def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
     """Encode a registration that belongs to the given session."""
+    turn_ms = registration.stalling_turn_ms
     return encode_record(
         {
             "id": registration.bookie_id,
@@ -62,6 +65,7 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
             **({"limbo": True} if registration.limbo else {}),
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
             **({"total_bytes": registration.total_bytes} if registration.total_bytes else {}),
+            **({"stalling_turn_ms": turn_ms} if turn_ms else {}),
         },
         registration.unknown_fields,
     )
@@ -87,6 +91,7 @@ def decode_bookie(value: bytes) -> BookieRegistration:
         limbo=reader.flag("limbo"),
         free_bytes=reader.number("free_bytes", 0),
         total_bytes=reader.number("total_bytes", 0),
+        stalling_turn_ms=reader.number("stalling_turn_ms", 0),
         unknown_fields=reader.rest(),
     )
 

@@ -52,6 +52,8 @@ async def create_settled(store: MetadataStore, path: str, value: bytes) -> int:
         except ConnectionLoss:
             lost = True
             await asyncio.sleep(RETRY_DELAY_S * attempt)
+        except NotFound:
+            continue  # an empty folder was deleted while ZooKeeper created the next below it
         except AlreadyExists:
             if not lost or not await _holds(store, path, value, 0):
                 raise

@@ -1,6 +1,6 @@
 """A cached, live view of one folder of bookie or broker registrations.
 
-A single task does all reads, and watch callbacks only wake that task. So duplicate or late
+A single task does all reads, and watch callbacks only tell it what to read. So duplicate or late
 callbacks cost at most one extra read, and never cause a wrong view. If a read fails, the view is
 kept, because bookies and brokers may still be running while the metadata service is down.
 """
@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from magnetar.errors import AlreadyClosed, MagnetarError
@@ -20,6 +21,8 @@ from metadata.store import Cancel
 
 T = TypeVar("T")
 RETRY_DELAY_S: Final = 0.2
+_LIST: Final = ""
+"""Stands for the folder's list among the names of changed registrations."""
 
 _log = logging.getLogger(__name__)
 
@@ -37,6 +40,7 @@ class Directory(Generic[T]):
         self._all: tuple[T, ...] = ()
         self._callbacks: Callbacks[[]] = Callbacks()
         self._stale = asyncio.Event()
+        self._changed: set[str] = set()
         self._cancel_folder: Cancel | None = None
         self._cancel_members: dict[str, Cancel] = {}
         self._task: asyncio.Task[None] | None = None
@@ -55,7 +59,10 @@ class Directory(Generic[T]):
         """Read the folder once, then follow changes. A second call does nothing."""
         if self._task is not None:
             return
-        self._cancel_folder = self._registrations.watch(self._folder, self._stale.set)
+        self._changed.add(_LIST)
+        self._cancel_folder = self._registrations.watch(
+            self._folder, partial(self._note_change, _LIST)
+        )
         try:
             await self._read()
         except BaseException:
@@ -96,14 +103,31 @@ class Directory(Generic[T]):
                 self._stale.set()
                 await asyncio.sleep(RETRY_DELAY_S)
 
+    def _note_change(self, name: str) -> None:
+        self._changed.add(name)
+        self._stale.set()
+
     async def _read(self) -> None:
-        names = await self._registrations.names(self._folder)
-        self._watch_members(names)
+        changed = self._changed
+        self._changed = set()
+        try:
+            if _LIST in changed:
+                names = await self._registrations.names(self._folder)
+                changed.update(name for name in names if name not in self._cancel_members)
+                self._watch_members(names)
+            names = sorted(self._cancel_members)
+            values = await self._registrations.values(
+                self._folder, names=[name for name in names if name in changed]
+            )
+        except BaseException:
+            self._changed |= changed
+            raise
         members: dict[str, T] = {}
         for name in names:
-            value = await self._registrations.value(f"{self._folder}/{name}")
-            if value is not None:
-                self._decode_into(members, name, value)
+            if name in values:
+                self._decode_into(members, name, values[name])
+            elif name in self._members and name not in changed:
+                members[name] = self._members[name]
         if members == self._members:
             return
         self._members = members
@@ -130,5 +154,5 @@ class Directory(Generic[T]):
         for name in names:
             if name not in self._cancel_members:
                 self._cancel_members[name] = self._registrations.watch(
-                    f"{self._folder}/{name}", self._stale.set
+                    f"{self._folder}/{name}", partial(self._note_change, name)
                 )

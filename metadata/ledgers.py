@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from magnetar.errors import (
@@ -20,10 +21,13 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import NO_ENTRY_ID, BookieId, EntryId, LedgerId
+from magnetar.runtime.clock import yield_to_loop
 from metadata import paths
+from metadata.batching import in_batches
 from metadata.cas import create_settled, delete_settled, put_settled
+from metadata.polled_nodes import PolledFolders
 from metadata.records import Json, RecordReader, encode_record
-from metadata.store import Cancel, MetadataStore, child_names
+from metadata.store import Cancel, MetadataStore, child_names, parent_of
 
 MAX_ALLOCATION_ATTEMPTS: Final = 1000
 STATE_PROPERTIES: Final = (("use", "state"),)
@@ -99,6 +103,13 @@ class LedgerMetadata:
     def bookies(self) -> frozenset[BookieId]:
         """The bookies of all fragments."""
         return frozenset(bookie for fragment in self.fragments for bookie in fragment.ensemble)
+
+    @property
+    def is_under_replicated(self) -> bool:
+        """Whether copies are missing even while all its bookies run."""
+        return self.write_quorum < self.wanted_write_quorum or any(
+            fragment.under_replicated for fragment in self.fragments
+        )
 
     @property
     def is_state(self) -> bool:
@@ -232,11 +243,12 @@ class LedgerRepository:
     """Stores the records of ledgers under compare-and-set.
 
     Writes are retried after a lost response to find out their outcome. Any call may still raise
-    ConnectionLoss or SessionExpired.
+    ConnectionLoss or SessionExpired. With `folders`, the lists of ids come from that cache.
     """
 
-    def __init__(self, store: MetadataStore) -> None:
+    def __init__(self, store: MetadataStore, folders: PolledFolders | None = None) -> None:
         self.store = store
+        self._children = partial(child_names, store) if folders is None else folders.children
         self._allocating = asyncio.Lock()
         self._callers: dict[object, LedgerId | None] = {}
 
@@ -313,8 +325,6 @@ class LedgerRepository:
     async def create(self, metadata: LedgerMetadata) -> int:
         """Store a new ledger's record, and return its version. Raises AlreadyExists."""
         path, value = paths.ledger(metadata.ledger_id), encode_ledger(metadata)
-        with suppress(NotFound):  # `list` has pruned a folder while ZooKeeper created the next
-            return await create_settled(self.store, path, value)
         return await create_settled(self.store, path, value)
 
     async def get(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
@@ -364,18 +374,23 @@ class LedgerRepository:
         With `prune`, delete the empty folders, except the newest. Ids follow the clock, so every
         start of a broker begins a new folder.
         """
-        for high in (highs := await child_names(self.store, paths.LEDGERS)):
-            folder, is_used = f"{paths.LEDGERS}/{high}", high == highs[-1]
-            for middle in (middles := await child_names(self.store, folder)):
-                lows = await child_names(self.store, f"{folder}/{middle}")
-                for low in lows:
-                    yield paths.ledger_id_of(high, middle, low)
-                if lows or (high, middle) == (highs[-1], middles[-1]):
-                    is_used = True
-                elif prune:
-                    await self._delete_if_empty(f"{folder}/{middle}")
-            if prune and not is_used:
-                await self._delete_if_empty(folder)
+        highs = [f"{paths.LEDGERS}/{name}" for name in await self._children(paths.LEDGERS)]
+        buckets = [
+            f"{high}/{name}"
+            async for high, names in in_batches(self._children, highs)
+            for name in names
+        ]
+        unused = dict.fromkeys([*buckets[:-1], *highs[:-1]])
+        async for bucket, lows in in_batches(self._children, buckets):
+            if lows:
+                unused.pop(bucket, None)
+                unused.pop(parent_of(bucket), None)
+            high, middle = bucket.split("/")[-2:]
+            for low in lows:
+                yield paths.ledger_id_of(high, middle, low)
+            await yield_to_loop()
+        for folder in unused if prune else ():
+            await self._delete_if_empty(folder)
 
     async def _delete_if_empty(self, folder: str) -> None:
         with suppress(NotFound, NotEmpty):
@@ -385,19 +400,22 @@ class LedgerRepository:
         """Yield the records of all ledgers. Ledgers that are deleted during the scan are
         skipped.
         """
-        async for ledger_id in self.list():
-            try:
-                metadata, _ = await self.get(ledger_id)
-            except LedgerNotFound:
-                continue
-            yield metadata
+        ledger_ids = [ledger_id async for ledger_id in self.list()]
+        async for _, metadata in in_batches(self._find, ledger_ids):
+            if metadata is not None:
+                yield metadata
+
+    async def _find(self, ledger_id: LedgerId) -> LedgerMetadata | None:
+        with suppress(LedgerNotFound):
+            return (await self.get(ledger_id))[0]
+        return None
 
     async def list_bucket(self, ledger_id: LedgerId) -> frozenset[LedgerId]:
         """Return the ids of the existing ledgers in the same block of 4096 ids as `ledger_id`.
 
         The result may be stale. Call `exists` before treating an unlisted ledger as deleted (R19).
         """
-        names = await child_names(self.store, paths.ledger_bucket(ledger_id))
+        names = await self._children(paths.ledger_bucket(ledger_id))
         base = ledger_id >> 12 << 12
         return frozenset(LedgerId(base | int(name, 16)) for name in names)
 

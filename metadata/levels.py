@@ -135,7 +135,11 @@ OFFLOAD: Final = 13
 """The format version from which the ledgers of topics can be in an object store."""
 BACKUPS: Final = 13
 """The format version from which brokers take part in backups."""
-LEVEL: Final = 13
+STATE_SNAPSHOTS: Final = 14
+"""The format version from which one entry of a state ledger can hold a whole snapshot."""
+OUTER_GUARDS: Final = 14
+"""The format version from which writers notice that a bucket was deleted and recreated."""
+LEVEL: Final = 14
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30

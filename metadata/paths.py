@@ -96,6 +96,24 @@ LEAVING_BOOKIES: Final = "/bookies/leaving"
 BROKERS: Final = "/brokers"
 REPLICATION_LAG: Final = "/replication"
 TENANT_USAGE: Final = "/tenant-usage"
+GENERATIONS: Final = "/generations"
+GUARDED_ROOTS: Final = (TOPICS, "/schemas")
+"""The trees of TENANT/NAMESPACE/BB in which a bucket's version guards the writes below it."""
+BUCKETED_ROOTS: Final = (
+    "/partitioned",
+    "/subscriptions",
+    "/schema-ids",
+    TOPIC_POLICIES,
+    LEDGER_PAGES,
+)
+"""The other trees with buckets, except that of the tombstones."""
+NAMESPACE_ROOTS: Final = (
+    *GUARDED_ROOTS,
+    *BUCKETED_ROOTS,
+    "/patterns",
+    "/share-groups",
+    GENERATIONS,
+)
 
 _LEAVES: Final = ((f"{TOPICS}/", 5), ("/policies/topics/", 6), (f"{LEDGERS}/", 5))
 _NOT_BACKED_UP: Final = frozenset(
@@ -143,6 +161,11 @@ def tenant(name: str) -> str:
 
 def namespace(tenant_name: str, name: str) -> str:
     return f"{tenant(tenant_name)}/{encode_name(name)}"
+
+
+def folder_of(root: str, *names: str) -> str:
+    """Return the folder of a tenant, or of its namespace, in one of `NAMESPACE_ROOTS`."""
+    return "/".join([root, *map(encode_name, names)])
 
 
 def topics_of(tenant_name: str, namespace_name: str) -> str:
@@ -272,7 +295,7 @@ def topic_generation(tenant_name: str, namespace_name: str) -> str:
     """Return the path of the node that signals changes to a namespace's list of topics. The node is
     rewritten after each such change.
     """
-    return f"/generations/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
+    return f"{GENERATIONS}/{encode_name(tenant_name)}/{encode_name(namespace_name)}"
 
 
 def scheduled_topic(name: str, ledger_id: LedgerId) -> str:

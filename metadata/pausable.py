@@ -86,6 +86,10 @@ class PausableStore:
         return self._store.session_id
 
     @property
+    def checks_outer_guards(self) -> bool:
+        return self._store.checks_outer_guards
+
+    @property
     def session_timeout_s(self) -> float:
         return self._store.session_timeout_s
 

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
+from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, RETRY_DELAY_S, delete_settled
 from metadata.records import RecordReader
 from metadata.store import Cancel, MetadataStore, child_names
@@ -86,14 +87,12 @@ class Registrations:
         except NotFound:
             return None
 
-    async def values(self, folder: str) -> dict[str, bytes]:
-        """Return the values in a folder by encoded name, sorted by name."""
-        values: dict[str, bytes] = {}
-        for name in await self.names(folder):
-            value = await self.value(f"{folder}/{name}")
-            if value is not None:
-                values[name] = value
-        return values
+    async def values(self, folder: str, names: list[str] | None = None) -> dict[str, bytes]:
+        """Return the values in a folder by encoded name: all in sorted order, or the named ones."""
+        if names is None:
+            names = await self.names(folder)
+        found = in_batches(lambda name: self.value(f"{folder}/{name}"), names)
+        return {name: value async for name, value in found if value is not None}
 
     def watch(self, path: str, callback: Callable[[], None]) -> Cancel:
         return self._store.watch(path, callback)

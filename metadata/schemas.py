@@ -12,6 +12,7 @@ from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from metadata import paths
+from metadata.bucket_guards import read_guard
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import Guard, MetadataStore, child_names, parent_of
@@ -207,7 +208,7 @@ class SchemaRepository:
         raise contended(path)
 
     async def _guard(self, path: str) -> Guard:
-        return Guard(parent_of(path), (await self._store.get(parent_of(path))).version)
+        return await read_guard(self._store, parent_of(path))
 
 
 def subject_of(topic: TopicName) -> Subject:

@@ -54,6 +54,8 @@ class Guard:
 
     path: str
     version: int
+    outer: Guard | None = None
+    """A second condition, whose node is only checked. It reveals that `path` was recreated."""
 
 
 class SessionState(Enum):
@@ -70,6 +72,10 @@ class MetadataStore(Protocol):
     Any call may raise ConnectionLoss if no response arrives in time, or SessionExpired if the
     session ends first. In both cases the outcome of a write is unknown.
     """
+
+    @property
+    def checks_outer_guards(self) -> bool:
+        """Whether writes check `Guard.outer`. If not, a guard's node must never be deleted."""
 
     @property
     def session_id(self) -> int:

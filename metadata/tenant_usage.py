@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from magnetar.errors import NotFound
 from magnetar.ids import BrokerId
 from metadata import paths
+from metadata.batching import in_batches
+from metadata.polled_nodes import PolledFolders, PolledNodes
 from metadata.records import Json, RecordReader, encode_record
-from metadata.store import MetadataStore, child_names
+from metadata.store import MetadataStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,31 +63,46 @@ def _usage(fields: Any) -> BrokerUsage:
     )
 
 
+class _Stored(NamedTuple):
+    report: UsageReport
+    version: int
+
+
 class UsageReports:
     """Stores each broker's report in an ephemeral node, which ends with the broker's session."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
+        self._folders = PolledFolders(store)
+        self._reports = PolledNodes(store, self._read)
 
     async def write(self, broker_id: BrokerId, report: UsageReport) -> None:
         """Store a broker's report, unless it is unchanged."""
-        path, value = paths.tenant_usage(broker_id), encode_usage(report)
-        try:
-            stored = await self._store.get(path)
-        except NotFound:
-            await self._store.create(path, value, ephemeral=True)
+        path = paths.tenant_usage(broker_id)
+        stored = await self._reports.get(path)
+        if stored is not None and stored.report == report:
+            return
+        self._reports.forget(path)
+        if stored is None:
+            await self._store.create(path, encode_usage(report), ephemeral=True)
         else:
-            if stored.value != value:
-                await self._store.put(path, value, stored.version)
+            await self._store.put(path, encode_usage(report), stored.version)
 
     async def of_others(self, broker_id: BrokerId) -> list[UsageReport]:
-        """Return the reports of all brokers but this one."""
+        """Return the reports of all brokers but this one. Unchanged reports come from a cache."""
+        names = map(paths.decode_name, await self._folders.children(paths.TENANT_USAGE))
+        others = [paths.tenant_usage(BrokerId(name)) for name in names if name != broker_id]
+        return [
+            stored.report async for _, stored in in_batches(self._reports.get, others) if stored
+        ]
 
-        async def read(other: str) -> UsageReport:
-            with suppress(NotFound):
-                path = paths.tenant_usage(BrokerId(other))
-                return decode_usage((await self._store.get(path)).value)
-            return {}
+    def clear_cache(self) -> None:
+        """Cancel the watches on the reports."""
+        self._folders.clear()
+        self._reports.clear()
 
-        names = map(paths.decode_name, await child_names(self._store, paths.TENANT_USAGE))
-        return await asyncio.gather(*(read(name) for name in names if name != broker_id))
+    async def _read(self, path: str) -> _Stored | None:
+        with suppress(NotFound):
+            record = await self._store.get(path)
+            return _Stored(decode_usage(record.value), record.version)
+        return None

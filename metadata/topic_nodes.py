@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from magnetar.errors import BadVersion, ConnectionLoss
 from metadata import paths
+from metadata.bucket_guards import read_guard
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.ledger_pages import LedgerPage
 from metadata.store import Guard, MetadataStore
@@ -33,13 +34,13 @@ class TopicVersion(NamedTuple):
     """The version of a topic's record, for compare-and-set.
 
     `node` is the version of the topic's node, and `digest` is a hash of the node's value. `bucket`
-    is the version of the parent node. Deleting any topic changes its parent's version, so `bucket`
+    has the version of the parent node. Deleting any topic changes its parent's version, so `bucket`
     reveals whether the topic may have been recreated. `pages` holds the parts of the ledger list
     that were read from separate nodes.
     """
 
     node: int
-    bucket: int
+    bucket: Guard
     digest: bytes
     pages: tuple[LedgerPage, ...] = ()
 
@@ -50,7 +51,7 @@ class TopicNodes:
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
 
-    async def get(self, name: str, bucket: int | None = None) -> tuple[bytes, TopicVersion]:
+    async def get(self, name: str, bucket: Guard | None = None) -> tuple[bytes, TopicVersion]:
         """Return the value and version of a topic's node. Raises NotFound.
 
         The result also contains the parent node's version, as `TopicVersion.bucket`. Later writes
@@ -58,7 +59,7 @@ class TopicNodes:
         known, pass it as `bucket` to save a read.
         """
         if bucket is None:
-            bucket = (await self._store.get(paths.topic_bucket(name))).version
+            bucket = await read_guard(self._store, paths.topic_bucket(name), reuse_root=True)
         record = await self._store.get(paths.topic(name))
         return record.value, TopicVersion(record.version, bucket, _digest(record.value))
 
@@ -72,9 +73,10 @@ class TopicNodes:
         Raises BadVersion or NotFound.
         """
         for _ in range(MAX_CONFLICTS):
-            guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
-                node = await put_settled(self._store, paths.topic(name), value, version.node, guard)
+                node = await put_settled(
+                    self._store, paths.topic(name), value, version.node, version.bucket
+                )
             except BadVersion:
                 version = await self._unchanged(name, version)
             else:
@@ -87,9 +89,10 @@ class TopicNodes:
     async def delete(self, name: str, version: TopicVersion) -> None:
         """Delete the node if `version` is current. Raises BadVersion or NotFound."""
         for _ in range(MAX_CONFLICTS):
-            guard = Guard(paths.topic_bucket(name), version.bucket)
             try:
-                return await delete_settled(self._store, paths.topic(name), version.node, guard)
+                return await delete_settled(
+                    self._store, paths.topic(name), version.node, version.bucket
+                )
             except BadVersion:
                 version = await self._unchanged(name, version)
         raise ConnectionLoss(
@@ -105,7 +108,7 @@ class TopicNodes:
         that parent changes the parent's version, so a write can fail although this topic is
         unchanged. Raises BadVersion if the topic's own node has changed.
         """
-        _, fresh = await self.get(name)
+        _, fresh = await self.get(name, await read_guard(self._store, paths.topic_bucket(name)))
         if (fresh.node, fresh.digest) != (version.node, version.digest):
             raise BadVersion(f"{name} was changed or recreated since it was read")
         return fresh

@@ -31,7 +31,7 @@ from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
 from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
 from metadata.retained import NO_RETAINED, RetainedLedgers, decode_retained, encode_retained
 from metadata.scheduled_topics import ScheduledTopics
-from metadata.store import Cancel, KnownVersion, MetadataStore, child_names
+from metadata.store import Cancel, Guard, KnownVersion, MetadataStore, child_names
 from metadata.topic_nodes import TopicNodes, TopicVersion
 from metadata.unloaded_state import UnloadedState, decode_unloaded, encode_unloaded
 
@@ -345,7 +345,7 @@ class TopicRepository:
         """Store a new topic's record. Raises AlreadyExists."""
         await self._nodes.create(record.name, encode_topic(record))
 
-    async def get(self, name: str, bucket: int | None = None) -> tuple[TopicRecord, TopicVersion]:
+    async def get(self, name: str, bucket: Guard | None = None) -> tuple[TopicRecord, TopicVersion]:
         """Return a topic's record, with its complete ledger list, and the record's version. Raises
         NotFound.
 

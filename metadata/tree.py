@@ -109,8 +109,7 @@ class Tree:
         """Replace a node's value if `version` is current. Raises NotFound or BadVersion."""
         check_value(path, value)
         check_version(version)
-        if guard is not None:
-            self._check_current(guard.path, self._node(guard.path), guard.version)
+        self._check_guard(guard)
         node = self._node(path)
         self._check_current(path, node, version)
         node.value = value
@@ -122,8 +121,7 @@ class Tree:
 
         Raises NotFound, BadVersion or NotEmpty.
         """
-        if guard is not None:
-            self._check_current(guard.path, self._node(guard.path), guard.version)
+        self._check_guard(guard)
         node = self._node(path)
         if path == "/":
             raise InvalidArgument("the root of the metadata cannot be deleted")
@@ -167,6 +165,11 @@ class Tree:
         if node is None:
             raise NotFound(f"{path} does not exist")
         return node
+
+    def _check_guard(self, guard: Guard | None) -> None:
+        if guard is not None:
+            self._check_current(guard.path, self._node(guard.path), guard.version)
+            self._check_guard(guard.outer)
 
     def _check_current(self, path: str, node: Node, version: int) -> None:
         if node.version != version:

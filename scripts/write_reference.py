@@ -137,6 +137,7 @@ def metrics() -> str:
     from broker.protocols.http.pulsar_metrics import PULSAR_METRICS
     from broker.protocols.http.topic_metrics import TOPIC_METRICS
     from server.metadata_http import METADATA_METRICS
+    from serverlib.loop_turns import LOOP_METRICS
 
     lines = [
         "# Metrics",
@@ -150,6 +151,7 @@ def metrics() -> str:
         " dashboards.",
     ]
     for process, table in (
+        ("Every server", LOOP_METRICS),
         ("Brokers", BROKER_METRICS),
         ("Topics, reported by their brokers", TOPIC_METRICS),
         ("Bookies", BOOKIE_METRICS),

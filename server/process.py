@@ -19,6 +19,7 @@ import uvloop
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.allocator import keep_freed_memory
 from server.garbage_collection import CHECK_INTERVAL_S, GarbageCollector
+from serverlib.loop_turns import PROCESS_TURNS
 
 SWITCH_INTERVAL_S: Final = 0.0002
 """The longest time that a thread may hold the GIL while another thread waits.
@@ -89,6 +90,7 @@ class _Lifecycle:
             announcement = await self._started(stack)
             self._serving = True
             collector = GarbageCollector()
+            stack.enter_context(PROCESS_TURNS.measuring())
             print(announcement, file=sys.stderr, flush=True)
             while not self._stopped.is_set():
                 collector.collect_if_grown()

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
-from typing import Final
+from typing import Final, TypeVar
 
 from prometheus_client.core import Metric
 
 from serverlib.histogram import Histogram
 
+PAUSE: Final = Metric("pause", "", "unknown")
+"""A family without samples. A collector yields it to let the event loop run other tasks."""
+ITEMS_PER_PAUSE: Final = 100
+
 _TOTAL: Final = "_total"
+_Item = TypeVar("_Item")
 
 Value = float | Histogram | Mapping[str, float] | Mapping[tuple[str, ...], float | Histogram]
 """The value of a metric. For a metric with labels, it is a mapping keyed by the label values."""
@@ -51,11 +56,19 @@ class MetricTable:
             if not isinstance(value, Mapping):
                 _add(family, name, {**self.labels}, value)
             else:
-                for key, one in value.items():
+                for number, (key, one) in enumerate([*value.items()], 1):
                     own = zip(label_names, (key,) if isinstance(key, str) else key, strict=True)
                     _add(family, name, {**self.labels, **dict(own)}, one)
+                    if number % ITEMS_PER_PAUSE == 0:
+                        yield PAUSE
             if family.samples:
                 yield family
+
+
+def slices(items: Sequence[_Item], size: int = ITEMS_PER_PAUSE) -> Iterator[Sequence[_Item]]:
+    """Yield the items in slices to handle between two pauses. No items give one empty slice."""
+    for start in range(0, len(items) or 1, size):
+        yield items[start : start + size]
 
 
 def _add(family: Metric, name: str, labels: dict[str, str], value: float | Histogram) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator
+from copy import copy
 from dataclasses import dataclass
 from html import escape
 from itertools import chain
@@ -15,6 +16,10 @@ from prometheus_client.registry import Collector
 
 from magnetar import __version__
 from magnetar.runtime.clock import yield_to_loop
+from serverlib.loop_turns import LOOP_METRICS, PROCESS_TURNS
+from serverlib.metric_table import PAUSE, slices
+
+SAMPLES_PER_TURN: Final = 300
 
 _PAGE: Final = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
@@ -51,9 +56,11 @@ def add_operator_pages(
     async def metrics(_: web.Request) -> web.Response:
         """Metrics for Prometheus"""
         parts = []
-        for family in chain(collector.collect(), process.collect()):
-            parts.append(generate_latest(_One(family)))
-            await yield_to_loop()  # messages must not wait for thousands of series
+        turns = LOOP_METRICS.families({"longest_turn_seconds": PROCESS_TURNS.longest_s})
+        for family in chain(collector.collect(), process.collect(), turns):
+            for text in _texts(family):
+                parts.append(text)
+                await yield_to_loop()  # messages must not wait for thousands of series
         return web.Response(body=b"".join(parts), content_type="text/plain", charset="utf-8")
 
     async def start(request: web.Request) -> web.Response:
@@ -78,6 +85,15 @@ def add_operator_pages(
             web.get("/", start),
         ]
     )
+
+
+def _texts(family: Metric) -> Iterator[bytes]:
+    """Yield a family's text in parts. Only the first has the two lines HELP and TYPE."""
+    part = copy(family)
+    for number, samples in enumerate(slices(family.samples, SAMPLES_PER_TURN)):
+        part.samples = [*samples]
+        text = b"" if family is PAUSE else generate_latest(_One(part))
+        yield text.split(b"\n", 2)[2] if number else text
 
 
 def _routes(application: web.Application) -> Iterator[tuple[str, str, str]]:

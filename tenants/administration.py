@@ -95,7 +95,8 @@ class TenantAdministration:
 
     Before namespace or topic policies change, the `permit` callback receives their names. The
     callback raises an exception if the caller may not change these policies. `check_topic` does
-    the same if a topic cannot have them.
+    the same if a topic cannot have them. `on_deleted` receives each deleted TENANT or
+    TENANT/NAMESPACE.
     """
 
     def __init__(
@@ -106,6 +107,7 @@ class TenantAdministration:
         permit: Callable[[Iterable[str]], Awaitable[None]] = _permit_all,
         check_topic: Callable[[TopicName, Mapping[str, object]], Awaitable[None]] = _accept_all,
         clock: Clock | None = None,
+        on_deleted: Callable[[str], None] = lambda _name: None,
     ) -> None:
         self._clock = clock or SystemClock()
         self._permit = permit
@@ -118,6 +120,7 @@ class TenantAdministration:
         self._share_groups = ShareGroupRepository(store)
         self._peers = PeerRepository(store)
         self._marks = DeletionMarks(store)
+        self._on_deleted = on_deleted
         self._topics = TopicRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
@@ -238,6 +241,7 @@ class TenantAdministration:
             ) from None
         await self._marks.mark_shared(name, record.unknown_fields)
         await self._delete_users(name)
+        self._on_deleted(name)
 
     async def _delete_users(self, tenant: str) -> None:
         """Delete the users of a tenant that does not exist."""
@@ -331,6 +335,7 @@ class TenantAdministration:
             raise
         await self._marks.mark_shared(f"{tenant}/{name}", record.unknown_fields)
         await self._delete_orphans(tenant, name)
+        self._on_deleted(f"{tenant}/{name}")
 
     async def _delete_orphans(self, tenant: str, name: str) -> None:
         """Delete a deleted namespace's pattern subscriptions, share groups, schemas and policies.

@@ -1,17 +1,25 @@
 """A cache of metadata records. A watch on each record invalidates the cached value.
 
 The watch is set before the record is read, so no change is missed. Every watch fires after a lost
-connection, so no stale value survives a reconnect.
+connection, so no stale value survives a reconnect. A changed record that nobody reads again,
+such as a deleted one, expires with its watch.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from itertools import islice
+from typing import Final, Generic, TypeVar
 
 from metadata.store import Cancel
+
+EXPIRY_S: Final = 0.5
+EXPIRY_PER_RECORD_S: Final = 0.005
+"""An expiry makes the users of a cache check all their records, so a large cache waits longer."""
+EXPIRED_AT_ONCE: Final = 1_000
 
 Value = TypeVar("Value")
 Watch = Callable[[Callable[[], None]], Cancel]
@@ -44,6 +52,8 @@ class RecordCache(Generic[Value]):
         self._cache: OrderedDict[str, _Entry[Value]] = OrderedDict()
         self._callbacks: dict[int, Callable[[], None]] = {}
         self._next_callback = 0
+        self._expiring: dict[str, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
         self.on_dropped: Callable[[], None] = lambda: None
         """Called when a record is evicted from the cache. Later changes to that record are no
         longer reported.
@@ -54,6 +64,9 @@ class RecordCache(Generic[Value]):
 
     def __contains__(self, name: str) -> bool:
         return name in self._cache
+
+    def names(self) -> list[str]:
+        return [*self._cache]
 
     def on_change(self, callback: Callable[[], None]) -> Cancel:
         """Register a callback for when a cached record changes, or may have changed."""
@@ -72,9 +85,39 @@ class RecordCache(Generic[Value]):
             entry.changes += 1
             entry.value = None
 
+    def expire(self, name: str) -> None:
+        """Evict a record soon, unless it is read before. The eviction is reported as a change."""
+        if name in self._cache:
+            self._expiring[name] = None
+            self._start_timer()
+
+    def _start_timer(self) -> None:
+        if self._timer is None and self._expiring:
+            self._timer = asyncio.get_running_loop().call_later(
+                EXPIRY_S + EXPIRY_PER_RECORD_S * len(self._cache),
+                self._evict_expired,
+                [*islice(self._expiring, EXPIRED_AT_ONCE)],
+            )
+
+    def _evict_expired(self, names: list[str]) -> None:
+        expired = [name for name in names if name in self._expiring]
+        for name in expired:
+            self._drop(name)
+        self._timer = None
+        self._start_timer()
+        if expired:
+            self._report_change()  # whoever still depends on one reads it, and so watches it again
+
+    def _report_change(self) -> None:
+        for callback in [*self._callbacks.values()]:
+            callback()
+
     def stop(self) -> None:
         """Cancel all watches and remove the `on_change` callbacks."""
         self._callbacks.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
         while self._cache:
             self._drop(next(iter(self._cache)))
 
@@ -88,6 +131,7 @@ class RecordCache(Generic[Value]):
         if entry is None:
             entry = self._add(name, watch)
         self._cache.move_to_end(name)
+        self._expiring.pop(name, None)
         if entry.value is not None:
             return entry.value
         seen, silent = entry.changes, not entry.reported
@@ -115,13 +159,14 @@ class RecordCache(Generic[Value]):
             entry.changes += 1
             entry.value = None
             if entry.reported and self._cache.get(name) is entry:
-                for callback in [*self._callbacks.values()]:
-                    callback()
+                self.expire(name)
+                self._report_change()
 
         entry.cancel = watch(changed)
         return entry
 
     def _drop(self, name: str) -> None:
+        self._expiring.pop(name, None)
         cancel = self._cache.pop(name).cancel
         if cancel is not None:
             cancel()

@@ -7,11 +7,15 @@ back to defaults.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from magnetar.errors import NotFound
+from magnetar.errors import MetadataError, NotFound
+from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata import paths
+from metadata.batching import in_batches
 from metadata.levels import LEVEL
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
@@ -29,6 +33,9 @@ _SHARED_POLICIES: Final = 1_024
 
 Most topics have identical policies, so the cache saves repeating their slow validation.
 """
+SWEEP_INTERVAL_S: Final = 60.0
+SWEPT_AT_ONCE: Final = 256
+_TOPIC: Final = "topic "
 
 Read = Callable[[], Awaitable[Mapping[str, Any]]]
 
@@ -48,6 +55,8 @@ class PolicyResolver:
         defaults: TopicPolicies | None = None,
         max_cached_levels: int = MAX_CACHED_LEVELS,
     ) -> None:
+        self._store = store
+        self._unswept: list[str] = []
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
@@ -114,6 +123,39 @@ class PolicyResolver:
         """
         return self._cache.on_change(callback)
 
+    def forget(self, topic: TopicName) -> None:
+        """Stop watching the policies of a deleted topic. It is safe if the topic was recreated."""
+        self._cache.expire(_TOPIC + topic.full)
+
+    async def run_sweeps(self, clock: Clock) -> None:
+        """Call `sweep` periodically, until cancelled."""
+        while True:
+            await clock.sleep(SWEEP_INTERVAL_S)
+            with suppress(MetadataError):
+                await self.sweep()
+
+    async def sweep(self) -> None:
+        """Forget topics that other brokers have deleted, or that never existed.
+
+        The topics take turns. A sweep goes on for as long as a quarter of them are missing.
+        """
+        if not self._unswept:
+            self._unswept = [name for name in self._cache.names() if name.startswith(_TOPIC)]
+        while names := self._unswept[:SWEPT_AT_ONCE]:
+            del self._unswept[:SWEPT_AT_ONCE]
+            missing = [name async for name, exists in in_batches(self._exists, names) if not exists]
+            for name in missing:
+                self._cache.expire(name)
+            if len(missing) < SWEPT_AT_ONCE // 4:
+                return
+
+    async def _exists(self, cached_name: str) -> bool:
+        try:
+            await self._store.get(paths.topic(cached_name.removeprefix(_TOPIC)))
+        except NotFound:
+            return False
+        return True
+
     def stop(self) -> None:
         """Cancel all watches and callbacks."""
         self._cache.stop()
@@ -149,7 +191,7 @@ class PolicyResolver:
         def watch(callback: Callable[[], None]) -> Cancel:
             return self._policies.watch_topic(name, callback)
 
-        return await self._level(Level.TOPIC, f"topic {name}", read, watch)
+        return await self._level(Level.TOPIC, _TOPIC + name, read, watch)
 
     async def _level(
         self, level: Level, shown: str, read: Read, watch: Watch

@@ -3,20 +3,36 @@
 Each ledger is assigned to one running bookie by rendezvous hashing. This spreads the work over the
 cluster and needs neither locks nor a queue. Two bookies may briefly disagree and repair the same
 ledger, which is harmless.
+
+Only repair changes the record of a closed ledger. The auditor therefore remembers what it found,
+and reads such a record again when a change of the bookies may concern it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from dataclasses import replace
+from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
+from typing import Final, NamedTuple
 
 from bookie.repair.status import RepairStatus
 from bookie.repair.worklist import Worklist
+from bookie.yielding import with_yields
 from ledger.repair.assembly import RepairParts
-from ledger.repair.plan import copies_of, lacks_copies
+from ledger.repair.plan import copies_of
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, LedgerId
-from metadata.ledgers import LedgerMetadata
+from metadata.backups import unfinished_restore
+from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
 from metadata.levels import REPAIR
+from metadata.polled_nodes import PolledFolders
+from metadata.restorations import Restorations
+
+REREAD_PER_AUDIT: Final = 256
+"""The number of known records that an audit reads in turn, in case another process changed them."""
+_SHARED_FINDINGS: Final = 4_096
 
 
 def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
@@ -25,60 +41,154 @@ def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
     return max(able, key=lambda one: blake2b(f"{one}/{ledger_id}".encode()).digest(), default=None)
 
 
+class _Finding(NamedTuple):
+    """The result of a ledger's last audit."""
+
+    bookies: frozenset[BookieId] = frozenset()
+    is_closed: bool = False
+    is_short: bool = False
+    """Whether the record itself says that copies are missing."""
+    sealed_fragments: int = 0
+    checked: frozenset[BookieId] = frozenset()
+    """The bookies that have the ends of the sealed fragments."""
+
+    def has_work_left(self, roster: Roster) -> bool:
+        return (
+            self.is_short
+            or not self.bookies <= self.checked
+            or any(map(roster.needs_replacement, self.bookies))
+        )
+
+    def lacks_copies(self, roster: Roster) -> bool:
+        return self.is_short or not self.bookies <= roster.running.keys()
+
+
+_NOT_AUDITED: Final = _Finding()
+_shared_finding: Final = lru_cache(_SHARED_FINDINGS)(_Finding)
+
+
 class Auditor:
     """Audits the ledgers assigned to this bookie, periodically and when bookies come or go."""
 
-    def __init__(self, bookie_id: BookieId, parts: RepairParts, status: RepairStatus) -> None:
+    def __init__(
+        self,
+        bookie_id: BookieId,
+        parts: RepairParts,
+        status: RepairStatus,
+        folders: PolledFolders | None = None,
+    ) -> None:
         self._bookie_id = bookie_id
-        self._records = parts.records
-        self._repairer = parts.repairer
-        self._copier = parts.copier
-        self._roster = parts.roster.now
-        self._clock = parts.clock
-        self._limits = parts.limits
+        self._parts = parts
+        self._records = LedgerRepository(parts.store, folders)
         self._status = status
         self._worklist = Worklist("repair", self._visit, parts.clock, parts.limits)
         self._audited: Roster | None = None
         self._due_s = 0.0
-        self._checked: dict[LedgerId, int] = {}
-        """For each audited ledger, the entry id up to which `_check_ends` has checked it."""
-        self._short_of_bookies = 0
-        """The number of ledgers that stay under-replicated until more bookies are available."""
+        self._findings: dict[LedgerId, _Finding] = {}
+        """The findings for this bookie's share, least recently read first."""
+        self._replaced: frozenset[BookieId] = frozenset()
+        self._restored_below = LedgerId(0)
+        self._is_restoring = False
 
     async def run_once(self) -> None:
         """Start an audit if one is due, and repair the remaining ledgers. Raises MetadataError."""
-        roster, now_s = self._roster(), self._clock.monotonic_s()
-        if roster != self._audited or now_s >= self._due_s:
-            prunes = auditor_of(LedgerId(0), roster) == self._bookie_id  # one bookie is enough
-            self._worklist.replace(
-                [
-                    ledger_id
-                    async for ledger_id in self._records.list(prune=prunes)
-                    if auditor_of(ledger_id, roster) == self._bookie_id
-                ]
-            )
-            self._checked = {one: self._checked.get(one, -1) for one in self._worklist.remaining}
-            self._audited, self._due_s = roster, now_s + self._limits.audit_interval_s
-            self._short_of_bookies = 0
-        await self._worklist.work()
-        self._status.under_replicated_ledgers = self._short_of_bookies + len(
-            self._worklist.remaining
-        )
+        now_s = self._parts.clock.monotonic_s()
+        if self._is_outdated() or now_s >= self._due_s:
+            await self._plan()
+            self._due_s = now_s + self._parts.limits.audit_interval_s
+        elif not self._worklist.remaining:
+            return
+        await self._worklist.work(self._is_outdated)
+        if not self._is_outdated():
+            self._status.under_replicated_ledgers = self._count_under_replicated()
+
+    def _roster(self) -> Roster:
+        """Return the roster without the free space, whose changes are no reason for an audit."""
+        roster = self._parts.roster.now()
+        running = {name: replace(bookie, free_bytes=0) for name, bookie in roster.running.items()}
+        return replace(roster, running=running)
+
+    def _is_outdated(self) -> bool:
+        if self._roster() != self._audited:
+            self._audited = None  # even if it changes back, since ledgers were judged by it
+        return self._audited is None
+
+    async def _plan(self) -> None:
+        """Fill the worklist with the ledgers that may need work."""
+        roster = self._roster()
+        share = await self._share(roster)
+        self._is_restoring = await unfinished_restore(self._parts.store) is not None
+        restored_below = (await Restorations(self._parts.store).read()).end
+        if restored_below != self._restored_below:
+            self._findings.clear()
+            self._restored_below = restored_below
+        replaced = frozenset(filter(roster.needs_replacement, await self._parts.bookies.known()))
+        # Another process may have moved copies to that bookie since their records were read.
+        has_lost_a_bookie = not replaced <= self._replaced
+        has_changed = roster != self._audited
+        async for ledger_id in with_yields([*self._findings]):
+            if ledger_id not in share:
+                del self._findings[ledger_id]
+        due = {*self._worklist.remaining, *islice(self._findings, REREAD_PER_AUDIT)}
+        urgent: list[LedgerId] = []
+        others: list[LedgerId] = []
+        async for ledger_id in with_yields(reversed(share)):  # new ledgers lack copies most often
+            finding = self._findings.get(ledger_id, _NOT_AUDITED)
+            if not finding.is_closed or (has_changed and finding.has_work_left(roster)):
+                urgent.append(ledger_id)
+            elif has_lost_a_bookie or ledger_id in due:
+                others.append(ledger_id)
+        self._worklist.replace([*urgent, *others])
+        self._audited = roster
+        self._replaced = replaced
+
+    async def _share(self, roster: Roster) -> dict[LedgerId, None]:
+        prunes = auditor_of(LedgerId(0), roster) == self._bookie_id  # one bookie is enough
+        ledger_ids = [ledger_id async for ledger_id in self._records.list(prune=prunes)]
+        return {
+            ledger_id: None
+            async for ledger_id in with_yields(ledger_ids)
+            if auditor_of(ledger_id, roster) == self._bookie_id
+        }
+
+    def _count_under_replicated(self) -> int:
+        roster = self._parts.roster.now()
+        counts = Counter(self._findings.values())
+        short = sum(count for finding, count in counts.items() if finding.lacks_copies(roster))
+        return short + len(self._worklist.remaining)
 
     async def _visit(self, ledger_id: LedgerId) -> None:
-        metadata = await self._repairer.repair(ledger_id)
-        await self._check_ends(metadata)
-        self._short_of_bookies += lacks_copies(metadata, self._roster())
+        before = self._findings.pop(ledger_id, _NOT_AUDITED)
+        metadata = await self._parts.repairer.repair(ledger_id)
+        # A restore first stores each ledger as closed and empty.
+        is_being_restored = self._is_restoring and metadata.last_entry < 0
+        is_closed = metadata.state is LedgerState.CLOSED and not is_being_restored
+        sealed_fragments = len(metadata.fragments) - (not is_closed)
+        checked = await self._check_ends(metadata, before)
+        if sealed_fragments == before.sealed_fragments:
+            checked |= before.checked
+        self._findings[ledger_id] = _shared_finding(
+            bookies=metadata.bookies,
+            is_closed=is_closed,
+            is_short=metadata.is_under_replicated,
+            sealed_fragments=sealed_fragments,
+            checked=checked,
+        )
 
-    async def _check_ends(self, metadata: LedgerMetadata) -> None:
-        """Check that no bookie lacks the end of a finished fragment, and copy any missing entries.
+    async def _check_ends(self, metadata: LedgerMetadata, before: _Finding) -> frozenset[BookieId]:
+        """Copy what writable bookies lack of the ends of sealed fragments. Return those bookies.
 
         A writer ends a fragment without waiting for the slowest bookie, so the last adds to that
         bookie may still fail. The writer does not mark the fragment as under-replicated in that
-        case, so only this check finds the gap. Each fragment is checked once.
+        case, so only this check finds the gap. Each copy is checked once.
         """
-        checked, roster = self._checked[metadata.ledger_id], self._roster()
-        new = [copy for copy in copies_of(metadata, metadata.last_entry) if copy.last > checked]
-        if new and all(roster.is_writable(copy.bookie) for copy in new):
-            await self._copier.fill_ends(metadata, new)
-            self._checked[metadata.ledger_id] = max(copy.last for copy in new)
+        writable = frozenset(filter(self._parts.roster.now().is_writable, metadata.bookies))
+        known = {fragment.first_entry for fragment in metadata.fragments[: before.sealed_fragments]}
+        new = [
+            copy
+            for copy in copies_of(metadata, metadata.last_entry)
+            if copy.bookie in writable
+            and not (copy.first in known and copy.bookie in before.checked)
+        ]
+        await self._parts.copier.fill_ends(metadata, new)
+        return writable

@@ -5,8 +5,9 @@ from __future__ import annotations
 from bookie.repair.worklist import Worklist
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
-from ledger.repair.plan import copies_of
-from magnetar.ids import BookieId, LedgerId
+from ledger.repair.plan import Copy, copies_of
+from magnetar.ids import BookieId, EntryId, LedgerId
+from metadata.batching import in_batches
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import UnclaimedLedgers
 
@@ -28,18 +29,27 @@ class Rejoining:
         """Fetch the last entries of ledgers that were closed while this bookie was down.
 
         A writer may close a ledger before it notices that the bookie is down. The ledger is then
-        not marked as under-replicated, so re-replication would skip it.
+        not marked as under-replicated, so re-replication would skip it. Ledgers of which this disk
+        has no entry are left to the audit.
         """
         session_id = self._parts.store.session_id
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
-            self._worklist.replace([one async for one in self._parts.records.list()])
+            self._worklist.replace(sorted(self._storage.files.usage.ledgers(), reverse=True))
             self._session_id = session_id
         await self._worklist.work()
 
     async def _complete_ends(self, ledger_id: LedgerId) -> None:
         metadata, _ = await self._parts.records.get(ledger_id)
         own = copies_of(metadata, metadata.last_entry, self._bookie_id)
-        await self._parts.copier.fill_ends(metadata, own)
+        incomplete = [copy for copy in own if not self._has_end(ledger_id, copy)]
+        await self._parts.copier.fill_ends(metadata, incomplete)
+
+    def _has_end(self, ledger_id: LedgerId, copy: Copy) -> bool:
+        end = filter(copy.includes, range(max(copy.first, copy.tail), copy.last + 1))
+        return all(
+            self._storage.index.locate(ledger_id, EntryId(entry_id), max_entries=1, max_bytes=0)
+            for entry_id in end
+        )
 
     async def report_unclaimed(self) -> None:
         """After a metadata restore, report the ledgers on this disk that have no metadata any more.
@@ -51,7 +61,8 @@ class Rejoining:
         unclaimed = UnclaimedLedgers(self._parts.store)
         if not restored.end or await unclaimed.reported_below(self._bookie_id) >= restored.end:
             return
-        for ledger_id in await self._storage.ledger_ids():
-            if restored.may_lack(ledger_id) and not await self._parts.records.exists(ledger_id):
+        newer = filter(restored.may_lack, await self._storage.ledger_ids())
+        async for ledger_id, exists in in_batches(self._parts.records.exists, newer):
+            if not exists:
                 await unclaimed.report(ledger_id)
         await unclaimed.finish_reporting(self._bookie_id, restored.end)

@@ -8,6 +8,7 @@ scrub.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from bookie.checksummed import verified, with_checksum
@@ -21,6 +22,8 @@ from ledger.repair.plan import copies_of
 from ledger.repair.throttle import Throttle
 from magnetar.errors import InvalidFrame, LedgerError, LedgerNotFound, NotSupported
 from magnetar.ids import BookieId, LedgerId
+from metadata.batching import in_batches
+from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.records import RecordReader, encode_record
 
 POSITION_NAME: Final = "scrub.json"
@@ -89,11 +92,27 @@ class Scrubber:
     async def _scrub_ledgers(self, copier: Copier) -> None:
         reads = Throttle(self._clock, self._limits.records_per_second)
         end = await self._records.next_id()
-        async for ledger_id in self._records.list():
-            if self._position.next_ledger <= ledger_id < end:
-                await reads.spend(1)
+        left = range(self._position.next_ledger, end)
+        ledger_ids = [ledger_id async for ledger_id in self._records.list() if ledger_id in left]
+        async for ledger_id, metadata in in_batches(self._readable_record, ledger_ids):
+            await reads.spend(1)
+            if metadata is None or not await self._is_intact(metadata, copier):
                 await self._scrub(ledger_id, copier)
-                await self._advance(self._position._replace(next_ledger=ledger_id + 1))
+            await self._advance(self._position._replace(next_ledger=ledger_id + 1))
+
+    async def _readable_record(self, ledger_id: LedgerId) -> LedgerMetadata | None:
+        with suppress(LedgerNotFound, InvalidFrame):
+            return (await self._records.get(ledger_id))[0]
+        return None
+
+    async def _is_intact(self, metadata: LedgerMetadata, copier: Copier) -> bool:
+        """Check this bookie's copies by a record that may be too old to base a repair on."""
+        if metadata.state is not LedgerState.CLOSED:
+            return self._bookie_id not in metadata.bookies
+        for copy in copies_of(metadata, metadata.last_entry, self._bookie_id):
+            if await copier.first_gap(metadata.ledger_id, copy):
+                return False
+        return True
 
     async def _advance(self, position: _Position) -> None:
         self._position = position
@@ -102,9 +121,6 @@ class Scrubber:
 
     async def _scrub(self, ledger_id: LedgerId, copier: Copier) -> None:
         try:
-            metadata, _ = await self._records.get(ledger_id)
-            if self._bookie_id not in metadata.bookies:
-                return
             ledger = await self._ledgers.open(ledger_id)
             own = copies_of(ledger.metadata, ledger.last_entry, self._bookie_id)
             await copier.fill(ledger.metadata, own)

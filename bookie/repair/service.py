@@ -17,6 +17,7 @@ from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
 from magnetar.errors import MagnetarError
 from magnetar.ids import BookieId
+from metadata.polled_nodes import PolledFolders
 
 _log = logging.getLogger(__name__)
 
@@ -31,6 +32,7 @@ class RepairService:
         disk_check: DiskCheck,
         parts: RepairParts,
         status: RepairStatus,
+        folders: PolledFolders,
     ) -> None:
         self._bookie_id = bookie_id
         self._storage = storage
@@ -38,7 +40,7 @@ class RepairService:
         rejoining = Rejoining(bookie_id, storage, parts)
         self._jobs = {
             "roster": self.follow_roster,
-            "audit": Auditor(bookie_id, parts, status).run_once,
+            "audit": Auditor(bookie_id, parts, status, folders).run_once,
             "limbo": LimboRepair(bookie_id, storage.states, parts).run_once,
             "catch-up": rejoining.catch_up,
             "report": rejoining.report_unclaimed,

@@ -10,12 +10,13 @@ from ledger.repair.throttle import Throttle
 from magnetar.errors import LedgerNotFound, MagnetarError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
+from metadata.batching import BATCH_SIZE, in_batches
 
 _log = logging.getLogger(__name__)
 
 
 class Worklist:
-    """Calls `visit` for each ledger, and retries the ledgers for which the call failed.
+    """Calls `visit` for the ledgers in batches, and retries those for which the call failed.
 
     The pause before the next retries doubles as long as every call fails.
     """
@@ -40,21 +41,26 @@ class Worklist:
         self.remaining = list(ledger_ids)
         self._pause_s = self._due_s = 0.0
 
-    async def work(self) -> None:
-        """Visit each remaining ledger once, unless the backoff has not expired yet."""
+    async def work(self, is_outdated: Callable[[], bool] = lambda: False) -> None:
+        """Visit each remaining ledger once, unless the backoff has not expired yet.
+
+        The work ends early if `is_outdated` returns true between two batches.
+        """
         if self._clock.monotonic_s() < self._due_s:
             return
         failed: list[LedgerId] = []
         example = ""
-        for ledger_id in self.remaining:
-            await self._throttle.spend(1)
-            try:
-                await self._visit(ledger_id)
-            except LedgerNotFound:
-                continue
-            except MagnetarError as error:
-                failed.append(ledger_id)
-                example = f"ledger {ledger_id}: {error}"
+        batch_size = min(BATCH_SIZE, self._limits.records_per_second)
+        for start in range(0, len(self.remaining), batch_size):
+            if start and is_outdated():
+                self.replace([*self.remaining[start:], *failed])
+                return
+            batch = self.remaining[start : start + batch_size]
+            await self._throttle.spend(len(batch))
+            async for ledger_id, problem in in_batches(self._try, batch):
+                if problem is not None:
+                    failed.append(ledger_id)
+                    example = f"ledger {ledger_id}: {problem}"
         if failed:
             _log.warning(
                 "%s: %d ledgers are left to retry, such as %s", self._name, len(failed), example
@@ -64,3 +70,13 @@ class Worklist:
         self._pause_s = min(doubled_s, self._limits.audit_interval_s) if stalled else 0.0
         self._due_s = self._clock.monotonic_s() + self._pause_s
         self.remaining = failed
+
+    async def _try(self, ledger_id: LedgerId) -> str | None:
+        """Visit a ledger. If it must be retried, return the reason."""
+        try:
+            await self._visit(ledger_id)
+        except LedgerNotFound:
+            return None
+        except MagnetarError as error:
+            return str(error)
+        return None

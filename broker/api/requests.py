@@ -722,6 +722,8 @@ class LookupResult:
     """True if this broker is the owner. The client should keep using the same address."""
     layout: Layout | None = None
     """The layout of a resized topic. `partitions` then includes the partitions that drain."""
+    loading: bool = False
+    """True if the owner has begun to load the topic, and the lookup has not waited for that."""
 
 
 def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:

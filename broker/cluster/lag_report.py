@@ -10,6 +10,7 @@ from magnetar.errors import MetadataError
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from metadata.replication_lag import LagReports, PeerLag, by_peer
+from serverlib.in_turns import in_turns
 
 INTERVAL_S: Final = 5.0
 
@@ -34,7 +35,7 @@ async def report_lag(
                     round(one.backlog_seconds),
                     one.waiting and f"{topic.name}: {one.waiting}",
                 )
-                for topic in registry.all()
+                async for topic in in_turns(registry.all())
                 if topic.policies.replication_clusters
                 for one in topic.replication.peers()
             ]

@@ -1,6 +1,6 @@
 """Names the leader of a partition for Kafka's clients and for transactions, without loading it.
 
-This is a cache of watched records in front of `Ownership`. The leader is the partition's owner, or
+It puts the cache of the metadata in front of `Ownership`. The leader is the partition's owner, or
 the broker that would become its owner if it has none or if the owner refuses connections. That
 broker takes the partition over when a request arrives. A wrong answer only makes clients ask again.
 """
@@ -9,58 +9,50 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
-from typing import Final, NamedTuple
 
 from broker.api.requests import TopicDescription
 from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.cluster.ownership.cached_topics import CachedTopics, TopicSummary
 from broker.cluster.ownership.ownership import ProbeResult
-from broker.cluster.ownership.topic_registry import CONCURRENT_LOADS
 from broker.cluster.topic_locator import TopicLocator
 from broker.topic.topic import Topic
+from ledger.load_admission import CONCURRENT_LOADS
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, NotOwner, ResourceExists, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import KAFKA, BrokerDirectory, BrokerRegistration
-from metadata.topics import Owner, TopicRecord
-from tenants.record_cache import RecordCache
-
-MAX_CACHED_RECORDS: Final = 200_000
-
-
-class _Summary(NamedTuple):
-    exists: bool = False
-    partitions: int = 0
-    created_ms: int = 0
-    owner: Owner | None = None
+from metadata.topics import TopicRecord
 
 
 class Leaders:
     """Names and opens leaders. It checks no permissions, and raises MetadataError or NotServing."""
 
     def __init__(
-        self, locator: TopicLocator, catalog: TopicCatalog, directory: BrokerDirectory, clock: Clock
+        self,
+        locator: TopicLocator,
+        catalog: TopicCatalog,
+        cached: CachedTopics,
+        directory: BrokerDirectory,
+        clock: Clock,
     ) -> None:
         self._clock = clock
         self._locator = locator
         self._ownership = locator.ownership
         self._catalog = catalog
         self._directory = directory
-        self._records: RecordCache[_Summary] = RecordCache(MAX_CACHED_RECORDS)
-
-    def stop(self) -> None:
-        """Cancel the watches on the cached records."""
-        self._records.stop()
+        self._topics = cached
 
     async def describe(self, name: TopicName) -> TopicDescription:
         """Describe a plain or partitioned topic. Raises TopicNotFound."""
         found = await self._cached(name)
-        if not found.exists:
-            found = await self._read(name)  # it may have been created a moment ago
-        if not found.exists:
+        if found.exists:
+            return TopicDescription(name, found.partitions, found.created_ms)
+        record = await self._catalog.existing(name)  # it may have been created a moment ago
+        if record.deleting:
             raise TopicNotFound(f"{name.full} does not exist")
-        return TopicDescription(name, found.partitions, found.created_ms)
+        partitions = 0 if isinstance(record, TopicRecord) else record.partitions
+        return TopicDescription(name, partitions, record.created_ms)
 
     async def exists(self, name: TopicName) -> bool:
         """Return whether a topic exists. One that was created a moment ago may be missed."""
@@ -180,15 +172,5 @@ class Leaders:
                 await self._catalog.create_topic(name)
             return await self.open(name)
 
-    async def _cached(self, name: TopicName) -> _Summary:
-        watch = partial(self._catalog.watch_topic, name)
-        return await self._records.get(name.full, partial(self._read, name), watch)
-
-    async def _read(self, name: TopicName) -> _Summary:
-        try:
-            record = await self._catalog.existing(name)
-        except TopicNotFound:
-            return _Summary()
-        if isinstance(record, TopicRecord):
-            return _Summary(True, 0, record.created_ms, record.owner)
-        return _Summary(not record.deleting, record.partitions, record.created_ms)
+    async def _cached(self, name: TopicName) -> TopicSummary:
+        return await self._topics.summary(name.full)

@@ -132,6 +132,7 @@ class TopicLoader:
         try:
             await topic.load()
             await self.subscriptions.load(topic)
+            hold_back = await self._may_still_deliver(decision)
         except BaseException:
             topic.abandon()
             raise
@@ -145,6 +146,12 @@ class TopicLoader:
             self.maintenance.follow_policies()
         if decision.former is not None:
             self.logs.ownership.takeovers_total += 1
-            if decision.hold_back:
+            if hold_back:
                 self.takeovers.hold_back(topic, decision.former)
         return topic
+
+    async def _may_still_deliver(self, decision: Decision) -> bool:
+        """Return whether a silent former owner's session has outlasted the load."""
+        if decision.former is None or not decision.hold_back:
+            return False
+        return await self.logs.ownership.owner_alive(decision.former) is not None

@@ -8,7 +8,9 @@ This module checks no permissions. `Broker` does that before it calls the locato
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 from broker.api.requests import LookupResult, found_here
 from broker.cluster.balance.arrivals import Arrivals
@@ -16,9 +18,16 @@ from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.cluster.ownership.membership import Membership
 from broker.cluster.ownership.memory_topics import MemoryTopics
-from broker.cluster.ownership.ownership import Ownership, Verdict
+from broker.cluster.ownership.ownership import (
+    HERE,
+    MAX_DELEGATED_TOPICS,
+    Decision,
+    Ownership,
+    Verdict,
+)
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.topic.topic import Topic
+from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidArgument, NotOwner, TopicNotFound
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
@@ -51,6 +60,7 @@ class TopicLocator:
         create: bool,
         must_exist: bool,
         load: bool,
+        wait: bool = True,
         port: str = "",
     ) -> LookupResult:
         """Return the broker that serves the topic. `Broker.lookup` describes the arguments.
@@ -62,6 +72,8 @@ class TopicLocator:
         address = self.membership.address
         if self.registry.get(name.full) is not None:
             return found_here(address, name.full, unreachable_address)
+        if load and self.registry.is_taking_over(name.full):
+            return await self._load_here(name, HERE, unreachable_address, wait=wait)
         record = await self._record(name, create, must_exist)
         if isinstance(record, PartitionedTopicRecord):
             return LookupResult(
@@ -72,11 +84,35 @@ class TopicLocator:
         )
         if decision.verdict is Verdict.HERE:
             if load or decision.former is not None:
-                await self.registry.obtain(name.full, decision)
+                return await self._load_here(name, decision, unreachable_address, wait=wait)
             return found_here(address, name.full, unreachable_address)
         assert decision.broker is not None
         relay = decision.verdict is Verdict.RELAY
-        return LookupResult(str(decision.broker.address), name.full, relay)
+        return LookupResult(
+            str(decision.broker.address), name.full, relay, loading=decision.loading
+        )
+
+    async def _load_here(
+        self, name: TopicName, decision: Decision, unreachable_address: str, *, wait: bool
+    ) -> LookupResult:
+        found = found_here(self.membership.address, name.full, unreachable_address)
+        if wait or self.registry.get(name.full) is not None:
+            await self.registry.obtain(name.full, decision)
+            return found
+        self.registry.start_loading(name.full, decision)
+        return replace(found, loading=True)
+
+    async def take_over_all(self, topics: Sequence[str], owner_address: str) -> list[str]:
+        """Call `take_over` for many topics at once, and return those that this broker takes."""
+        taken: list[str] = []
+
+        async def take_over(topic: str) -> None:
+            with suppress(NotOwner, TopicNotFound):
+                await self.take_over(topic, owner_address)
+                taken.append(topic)
+
+        await for_each(take_over, topics, MAX_DELEGATED_TOPICS)
+        return taken
 
     async def take_over(self, topic: str, owner_address: str) -> None:
         """Start to take a topic over from its owner, if this broker cannot reach that one either.
@@ -102,7 +138,7 @@ class TopicLocator:
         """Return the address of the topic's owner, or None if this broker should serve it."""
         if not name.persistent:
             return await self.memory_topics.owner_address(name)
-        if self.registry.get(name.full) is not None:
+        if self.registry.get(name.full) is not None or self.registry.is_taking_over(name.full):
             return None
         record = await self._unpartitioned_record(name, create=True, must_exist=False)
         decision = await self.ownership.for_opening(record.owner)

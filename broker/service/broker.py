@@ -147,6 +147,7 @@ class Broker:
         create: bool = True,
         must_exist: bool = False,
         load: bool = True,
+        wait: bool = True,
     ) -> LookupResult:
         """Return the broker that serves a topic, or the partition count of a partitioned topic.
 
@@ -159,12 +160,13 @@ class Broker:
             must_exist: If true, create nothing except a missing partition of an existing topic.
             load: If true, load the topic when it is assigned to this broker. A topic is always
                 loaded if it is non-persistent, or is taken over from a registered broker.
+            wait: If false, return as soon as the load of a persistent topic has begun.
         """
         name = await self._authorize(principal, LOOKUP, topic)
         if create and not must_exist:
             await self.authorize_creation(principal, name)
         return await self._locator.lookup(
-            name, unreachable_address, create=create, must_exist=must_exist, load=load
+            name, unreachable_address, create=create, must_exist=must_exist, load=load, wait=wait
         )
 
     async def lookup_with_probe(self, principal: Principal, topic: str) -> LookupResult:
@@ -205,7 +207,7 @@ class Broker:
         tenant, local = namespace_of(namespace)
         self._membership.check_serving()
         await self.permit(principal, WATCH, Resource(tenant, local))
-        await self.resolver.resolve(TopicName(True, tenant, local, "any"))
+        await self.resolver.stored_for_namespace(tenant, local)
         found = await self.internal_topics.users_topics(tenant, local)
         is_visible = await self.access.topic_filter(principal, Resource(tenant, local))
         return {name: found[name] for name in filter(is_visible, found)}

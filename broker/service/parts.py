@@ -14,7 +14,7 @@ from broker.cluster.balance.balancer import Balancer
 from broker.cluster.balance.peer import delegate_takeover
 from broker.cluster.catalog.epoch_progress import EpochProgress
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
-from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.cluster.catalog.topic_catalog import TopicCatalog, list_partitions
 from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
@@ -24,6 +24,7 @@ from broker.cluster.links.link import LinkContext
 from broker.cluster.links.server import LinkServer
 from broker.cluster.links.session import Respond, Stream
 from broker.cluster.maintenance import Maintenance, SessionGate
+from broker.cluster.ownership.cached_topics import CachedTopics
 from broker.cluster.ownership.claims import Claims
 from broker.cluster.ownership.cut_off import CutOffWatch
 from broker.cluster.ownership.membership import Membership
@@ -95,7 +96,9 @@ from ledger.spill_store import SpillStore
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from metadata.cached import CachedStore
 from metadata.deletion_marks import DeletionMarks
+from metadata.empty_folders import EmptyFolders
 from metadata.ledgers import LedgerRepository
 from metadata.levels import SteadyLevel
 from metadata.tenant_usage import UsageReports
@@ -139,8 +142,15 @@ class BrokerParts:
         )
         self.reauthorizer = self.connections.reauthorizer
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
+        self.metadata_cache = CachedStore(store)
+        self.cached_topics = CachedTopics(self.metadata_cache, context.resolver)
         self.catalog = TopicCatalog(
-            store, context.resolver, clock, self.tenant_limits.of, self._memory_topics_of
+            store,
+            self.metadata_cache,
+            context.resolver,
+            clock,
+            self.tenant_limits.of,
+            self._memory_topics_of,
         )
         self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
         self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
@@ -271,6 +281,7 @@ class BrokerParts:
         open_existing = partial(self.locator.open_named, create=False)
         self.schedule_scanner = ScheduleScanner(
             store,
+            self.cached_topics,
             self.registry,
             self.ownership,
             self.directory,
@@ -285,6 +296,7 @@ class BrokerParts:
         )
         self.topic_scanner = TopicScanner(
             store,
+            self.cached_topics,
             context.resolver,
             self.registry,
             self.ownership,
@@ -303,10 +315,11 @@ class BrokerParts:
             else None
         )
         self.replication_scanner = ReplicationScanner(
-            store,
-            context.resolver,
+            self.cached_topics,
+            self.ownership,
+            settings.broker_id,
             self.site,
-            self.catalog.partitions_by_topic,
+            partial(list_partitions, self.metadata_cache),
             self._should_load,
             lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
         )
@@ -315,7 +328,9 @@ class BrokerParts:
         self.topic_lifecycle = TopicLifecycle(
             self.catalog, self.registry, self.deletion, self.locator.open_named
         )
-        self.leaders = Leaders(self.locator, self.catalog, self.directory, context.clock)
+        self.leaders = Leaders(
+            self.locator, self.catalog, self.cached_topics, self.directory, context.clock
+        )
         self.link_server = LinkServer(self.locator, self.topic_lifecycle, self._common_level)
         self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect
@@ -343,7 +358,7 @@ class BrokerParts:
             self._arrivals,
             self.claims,
             context.connect,
-            self.locator.take_over,
+            self.locator.take_over_all,
             context.clock,
             context.settings,
         )
@@ -478,7 +493,13 @@ class BrokerParts:
         store, clock, settings = context.store, context.clock, context.settings
         rate = settings.limits.administration.inventory_reads_per_second
         self.inventory = TopicInventory(
-            store, self.directory, settings.broker_id, clock, rate, self.registry.is_loading_many
+            store,
+            self.metadata_cache,
+            self.directory,
+            settings.broker_id,
+            clock,
+            rate,
+            self.registry.is_loading_many,
         )
         self.stored_states = StoredStates(
             self.inventory,
@@ -498,6 +519,7 @@ class BrokerParts:
         )
         self.history = BrokerHistory(self.registry, self.inventory, self.connections, clock)
         self.departures = Departures(self.directory, clock)
+        self.empty_folders = EmptyFolders(store, self._common_level)
         self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
 
     # --- callbacks through which a component reaches components that are created after it

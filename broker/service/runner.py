@@ -61,6 +61,8 @@ class BrokerRunner:
         self.spawn(parts.replication_scanner.run(), "replication scanner")
         self.spawn(parts.topic_scanner.run(finish_partitioned), "topic scanner")
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
+        self.spawn(context.resolver.run_sweeps(clock), "policy sweep")
+        self.spawn(parts.empty_folders.run(clock), "empty folders")
         self.spawn(parts.spill_store.run(), "spilled ledgers")
         self.spawn(parts.offset_mirror.run(), "offset mirror")
         self.spawn(parts.backups.run_deferred(self._has_lowest_id), "deferred deletions")
@@ -150,7 +152,7 @@ class BrokerRunner:
         for cancel in self._cancels:
             cancel()
         self._parts.takeovers.stop()
-        self._parts.leaders.stop()
+        self._parts.metadata_cache.stop()
         self._parts.share_requests.stop()
         self._parts.router.close()
         self._parts.cut_participant.close()

@@ -5,6 +5,7 @@
 - `context`: the objects that all topics of a broker share.
 - `factory`: creates `Topic` objects.
 - `topic_state`: stores and recovers the state of subscriptions, producers and features.
+- `snapshots`: decides when that state is written as a snapshot.
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
 - `dead_letter_detection`: recognises dead-letter topics.

@@ -217,6 +217,7 @@ class Topic:
             self.offloader.maintain()
         self._expiry_timer.check_soon()
         self._is_loaded = True
+        self.state.snapshots.start()
         if self._has_new_tenant_limits:
             self.tenant_limits_changed()
 
@@ -613,6 +614,7 @@ class Topic:
             except MagnetarError as error:
                 self.fail(error)
                 raise
+        subscription.is_deletion_appended = True
         await self._write(SubscriptionDeleted(subscription.name))
         self._forget(subscription)
 
@@ -815,7 +817,7 @@ class Topic:
         )
         self.offloader.maintain()
         failures += await _read_failures(self.layout.maintain, self.schedule.maintain)
-        if self.state.compaction_is_due:
+        if self.state.snapshots.compaction_is_due:
             await self.state.compact()
         if not self.needs_owner:
             await self.backlogs.read_ages()  # for the topic's record, when it is unloaded
@@ -927,6 +929,7 @@ class Topic:
         for subscription in self.durable_subscriptions():
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
+        self.state.snapshots.stop()
         self._expiry_timer.close()
         self.forward_queues.close()
         self.replication.close()
@@ -960,6 +963,7 @@ class Topic:
 
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True
+        self.state.snapshots.stop()
         self._tenant_quotas.leave(TopicName.parse(self._name), self)
         self.quota.close()
         self._expiry_timer.close()

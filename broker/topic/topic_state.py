@@ -13,6 +13,7 @@ from broker.topic.log.holes import LOST, Hole
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.restore_gap import add_gap_if_restored
+from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
@@ -49,7 +50,9 @@ from broker.topic.state.transaction_records import MessagesReleased, Participant
 from broker.topic.state.transaction_state import Ranges, range_records
 from broker.topic.subscriptions.by_name import Subscriptions
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.load_admission import before_replay
 from ledger.position import BEFORE_FIRST, Position
+from ledger.state_snapshot import BYTES_PER_RECORD
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
@@ -66,6 +69,7 @@ _log = logging.getLogger(__name__)
 
 REPLAY_ENTRIES = 1_000
 REPLAY_BYTES = 4 << 20
+REPLAY_STEP_COST = 32 * BYTES_PER_RECORD
 
 MakeSubscription = Callable[[SubscriptionCreated], Subscription]
 
@@ -85,7 +89,7 @@ class TopicState:
         self._log = log
         self._features = features
         self._records = context.features.records
-        self._level = context.level
+        self.level = context.level
         self._limits = limits = context.limits
         self._make = make
         self._on_failed = on_failed
@@ -100,13 +104,17 @@ class TopicState:
         self._checkpoint_ordinal = 0
         self._since_entries = 0
         self._since_bytes = 0
-        self._snapshot_bytes = 0
-        self._compacting = False
+        self.snapshots = Snapshots(log, context, self._encoded_snapshot)
 
     async def load(self) -> None:
         """Replay the state ledger, then the log's entries after the last checkpoint."""
         self._log.offsets.gaps = self._log.gaps
+        step_cost = 0
         for data in await self._log.managed.state.replay():
+            step_cost += len(data) + BYTES_PER_RECORD
+            if step_cost >= REPLAY_STEP_COST:
+                await before_replay(step_cost)
+                step_cost = 0
             self._apply(self._records.decode(data))
         after = self.checkpoint_position
         while True:
@@ -126,6 +134,7 @@ class TopicState:
                 if not self.replication.tracking:  # a copy has the append time of its origin
                     self._log.managed.set_recovered_append_time(self._log.append_time_ms)
                 break
+            await before_replay(len(entries) * BYTES_PER_RECORD)
             for entry in entries:
                 prefix, batch = parse_prefix(entry.body)
                 header = parse_header(batch)
@@ -157,7 +166,7 @@ class TopicState:
         if (run := self._log.compacted_run) is not None:
             self._log.resume(run.horizon, 0)  # an adopted run may have no log and no checkpoint
         self._skip_used_ordinals()
-        if await add_gap_if_restored(self._log, self._level(), self._clock.wall_ms()):
+        if await add_gap_if_restored(self._log, self.level(), self._clock.wall_ms()):
             for subscription in self.subscriptions.values():
                 subscription.pass_gaps()
         for cursor in self.replication.groups.values():
@@ -278,12 +287,13 @@ class TopicState:
                 self._on_failed(error)
 
         self._log.managed.state.append(self._encode(record), written)
+        self.snapshots.check()
 
     def _encode(self, record: StateRecord) -> bytes:
-        if isinstance(record, OptionsSet) and record.roles and self._level() < STORED_ROLES:
+        if isinstance(record, OptionsSet) and record.roles and self.level() < STORED_ROLES:
             record = replace(record, roles=())
         if isinstance(record, SourcesAdvanced | ScheduleSourcesAdvanced) and (
-            self._level() < SOURCE_DETAILS
+            self.level() < SOURCE_DETAILS
         ):
             record = replace(
                 record,
@@ -295,12 +305,12 @@ class TopicState:
 
     def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
-            return self._level() >= TOPIC_SUBSCRIPTIONS
+            return self.level() >= TOPIC_SUBSCRIPTIONS
         if isinstance(record, MessagesReleased):
-            return self._level() >= RELEASE_TIMES
+            return self.level() >= RELEASE_TIMES
         if isinstance(record, InputsAborted):
-            return self._level() >= ABORTED_INPUTS
-        return not isinstance(record, Suspected) or self._level() >= SUSPECTS
+            return self.level() >= ABORTED_INPUTS
+        return not isinstance(record, Suspected) or self.level() >= SUSPECTS
 
     def entry_stored(self, size_bytes: int) -> None:
         """Count a stored entry, and write a checkpoint if enough data was stored since the last
@@ -380,10 +390,10 @@ class TopicState:
             )
 
     def snapshot(self) -> list[StateRecord]:
-        """Return the whole state as records."""
+        """Return the whole state as records. This may run in any turn, and they may be unused."""
         records: list[StateRecord] = []
         for subscription in self.subscriptions.values():
-            if subscription.durable and not subscription.deleted:
+            if subscription.durable and not subscription.is_deletion_appended:
                 records += subscription.snapshot()
         records += [SourcesAdvanced(part) for part in in_parts(self.sources.snapshot())]
         records += self.replication.snapshot()
@@ -401,34 +411,11 @@ class TopicState:
         records.append(self._checkpoint_record())
         return records
 
-    @property
-    def compaction_is_due(self) -> bool:
-        """Whether there are too many state ledgers, or they are much larger than a snapshot."""
-        return self.outgrew(self._limits.state_compaction_bytes)
-
-    def outgrew(self, size_bytes: int) -> bool:
-        """Return whether there are too many state ledgers, or their total size is too large.
-
-        The size is too large if it exceeds both `size_bytes` and four times the size of the last
-        snapshot.
-        """
-        log = self._log.managed
-        if len(log.record.state_ledgers) > self._limits.state_ledgers:
-            return True
-        return log.state.size_bytes > max(size_bytes, 4 * self._snapshot_bytes)
+    def _encoded_snapshot(self) -> list[bytes]:
+        return [
+            self._encode(record) for record in filter(self._is_readable_by_all, self.snapshot())
+        ]
 
     async def compact(self) -> None:
         """Replace the state ledgers with a new one that begins with a snapshot."""
-        if self._compacting:
-            return
-        self._compacting = True
-        try:
-            records = [
-                self._encode(record)
-                for record in self.snapshot()
-                if self._is_readable_by_all(record)
-            ]
-            self._snapshot_bytes = sum(map(len, records))
-            await self._log.managed.state.compact(records)
-        finally:
-            self._compacting = False
+        await self.snapshots.compact()

@@ -191,6 +191,14 @@ groups:
           summary: "The disk of bookie {{ $labels.instance }} needs more than 500 ms for some writes"
           page: docs/operating/troubleshooting.md#publishing-is-slow
 
+      - alert: MagnetarServerStalling
+        expr: magnetar_event_loop_longest_turn_seconds > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} serves nobody for up to {{ $value }} s at a time"
+          page: docs/operating/troubleshooting.md#publishing-is-slow
+
       - alert: MagnetarRateLimitReached
         expr: sum by (namespace) (magnetar_topic_throttled_producers + magnetar_topic_throttled_subscriptions) > 0
         for: 30m

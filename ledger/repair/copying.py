@@ -20,6 +20,9 @@ from metadata.ledgers import LedgerMetadata
 
 _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20
+_FILLS_AT_ONCE: Final = 8
+_CHECKS_AT_ONCE: Final = 16
+"""Each fill and each check holds a batch of entries in memory. Further ones wait."""
 _SLOW_READ_S: Final = 1.0
 _MAX_SLOW_FAILURES: Final = 8
 """The number of slow, failed reads after which copying gives up on the source bookies."""
@@ -64,6 +67,8 @@ class Copier:
         self._counters = counters
         self._clock = clock
         self._throttle = Throttle(clock, bytes_per_second)
+        self._fills = asyncio.Semaphore(_FILLS_AT_ONCE)
+        self._checks = asyncio.Semaphore(_CHECKS_AT_ONCE)
         self.failing: set[BookieId] = set()
         """The bookies for which the latest attempt to store copied entries failed."""
 
@@ -72,6 +77,10 @@ class Copier:
 
         The search begins at the entry id `start`. Return None if there is no gap.
         """
+        async with self._checks:
+            return await self._first_gap(ledger_id, copy, start)
+
+    async def _first_gap(self, ledger_id: LedgerId, copy: Copy, start: int) -> Gap | None:
         while (entry_id := copy.next_entry(max(start, copy.first))) is not None:
             count = min(_BATCH_ENTRIES, copy.last - entry_id + 1)
             reply = await self._client.read(
@@ -95,7 +104,8 @@ class Copier:
         problem: RepairIncomplete | None = None
         for copy in copies:
             try:
-                await self._fill(source, copy)
+                async with self._fills:
+                    await self._fill(source, copy)
             except RepairIncomplete as error:
                 problem = problem or error
         if problem is not None:

@@ -101,11 +101,7 @@ def lacks_copies(metadata: LedgerMetadata, roster: Roster) -> bool:
 
     The answer is based only on the ledger's metadata and on which bookies are running.
     """
-    return (
-        metadata.write_quorum < metadata.wanted_write_quorum
-        or any(fragment.under_replicated for fragment in metadata.fragments)
-        or not metadata.bookies <= roster.running.keys()
-    )
+    return metadata.is_under_replicated or not metadata.bookies <= roster.running.keys()
 
 
 def can_fence(metadata: LedgerMetadata, roster: Roster) -> bool:

@@ -424,6 +424,10 @@ class EmbeddedSession:
         return self._session_id
 
     @property
+    def checks_outer_guards(self) -> bool:
+        return True
+
+    @property
     def session_timeout_s(self) -> float:
         return self._timeout_s
 

@@ -132,6 +132,10 @@ class ServedStore:
         return self._session_id
 
     @property
+    def checks_outer_guards(self) -> bool:
+        return False  # a request has room for one guard
+
+    @property
     def session_timeout_s(self) -> float:
         return self._timeout_s
 

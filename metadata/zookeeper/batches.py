@@ -144,7 +144,7 @@ class WriteBatches(_Batches):
 
 
 class ReadBatches(_Batches):
-    """Sends reads of values as a `multiRead`, or one by one to a ZooKeeper older than 3.6."""
+    """Sends reads as a `multiRead`, or one by one to a ZooKeeper older than 3.6."""
 
     max_calls = 32
     """Fewer than for writes, because the size of the response is not known in advance."""

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from kazoo.exceptions import EXCEPTIONS
 from kazoo.protocol.serialization import (
     Exists,
+    GetChildren,
     GetData,
     int_struct,
     multiheader_struct,
     read_buffer,
+    read_string,
     stat_struct,
+    write_string,
 )
 from kazoo.protocol.states import ZnodeStat
+
+_ALL_WATCH_TYPES: Final = 3
 
 
 class _Result:
@@ -55,9 +60,9 @@ class _Result:
 
 
 class MultiRead:
-    """ZooKeeper's `multiRead` of `GetData` operations, which kazoo lacks.
+    """ZooKeeper's `multiRead` of `GetData` and `GetChildren` operations, which kazoo lacks.
 
-    Its result is a list with a (value, stat) pair or an exception for each operation.
+    Its result is a list with a (value, stat) pair, the names, or an exception for each operation.
     """
 
     type = 22
@@ -66,8 +71,10 @@ class MultiRead:
         self._operations = operations
 
     def serialize(self) -> bytes:
-        header = multiheader_struct.pack(GetData.type, False, -1)
-        parts = [header + one.serialize() for one in self._operations]
+        parts = [
+            multiheader_struct.pack(operation.type, False, -1) + operation.serialize()
+            for operation in self._operations
+        ]
         return b"".join([*parts, multiheader_struct.pack(-1, True, -1)])
 
     def deserialize(self, buffer: bytes, offset: int) -> list[Any]:
@@ -79,10 +86,41 @@ class MultiRead:
                 value, offset = read_buffer(buffer, offset)
                 outcomes.append((value, ZnodeStat._make(stat_struct.unpack_from(buffer, offset))))
                 offset += stat_struct.size
+            elif kind == GetChildren.type:
+                names, offset = _read_names(buffer, offset)
+                outcomes.append(names)
             else:
                 outcomes.append(EXCEPTIONS[code]())
                 offset += int_struct.size  # the code again
         return outcomes
+
+
+def _read_names(buffer: bytes, offset: int) -> tuple[list[str], int]:
+    (count,) = int_struct.unpack_from(buffer, offset)
+    offset += int_struct.size
+    names = []
+    for _ in range(count):
+        name, offset = read_string(buffer, offset)
+        names.append(name)
+    return names, offset
+
+
+class RemoveWatches:
+    """ZooKeeper's `removeWatches` for all of a session's watches on a path, which kazoo lacks."""
+
+    type = 18
+
+    def __init__(self, client: Any, path: str) -> None:
+        self._client = client
+        self.path = path
+
+    def serialize(self) -> bytes:
+        return bytes(write_string(self.path) + int_struct.pack(_ALL_WATCH_TYPES))
+
+    def deserialize(self, buffer: bytes, offset: int) -> None:
+        # This runs in kazoo's thread, before that registers the watch of any later request.
+        self._client._data_watchers.pop(self.path, None)
+        self._client._child_watchers.pop(self.path, None)
 
 
 class KazooRequests:

@@ -30,7 +30,7 @@ from typing import Any, Final
 from kazoo import exceptions as kazoo_errors
 from kazoo.client import KazooClient
 from kazoo.handlers.threading import AsyncResult
-from kazoo.protocol.serialization import CheckVersion, Create, Delete, GetData, SetData
+from kazoo.protocol.serialization import CheckVersion, Create, Delete, GetChildren, GetData, SetData
 from kazoo.protocol.states import EventType, KazooState, KeeperState, WatchedEvent
 from kazoo.retry import ForceRetryError, KazooRetry
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl
@@ -70,7 +70,7 @@ from metadata.tree import check_version
 from metadata.zookeeper.batches import Call, ReadBatches, WriteBatches
 from metadata.zookeeper.kazoo_batches import KazooBatches
 from metadata.zookeeper.kazoo_links import KazooLinks
-from metadata.zookeeper.kazoo_requests import KazooRequests
+from metadata.zookeeper.kazoo_requests import KazooRequests, RemoveWatches
 from metadata.zookeeper.kazoo_tls import KazooTls
 from metadata.zookeeper.kazoo_window import KazooWindow, Settle
 
@@ -202,7 +202,7 @@ class ZooKeeperStore:
         self._proof_s = clock.monotonic_s()
         self._listeners: Callbacks[[SessionState]] = Callbacks()
         self._watches = Watches()
-        self._armed: dict[str, Callable[[WatchedEvent], None]] = {}
+        self._removes_watches = True
         self._ready = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._closed = False
@@ -287,6 +287,10 @@ class ZooKeeperStore:
         return self._session_id
 
     @property
+    def checks_outer_guards(self) -> bool:
+        return True
+
+    @property
     def session_timeout_s(self) -> float:
         return self._timeout_s
 
@@ -332,7 +336,7 @@ class ZooKeeperStore:
         check_path(path)
         check_value(path, value)
         check_version(version)
-        checks = [] if guard is None else [CheckVersion(self._full(guard.path), guard.version)]
+        checks = self._checks(guard)
         await self._transact([*checks, SetData(self._full(path), value, version)], path, len(value))
         return version + 1
 
@@ -349,7 +353,13 @@ class ZooKeeperStore:
             await self._call(lambda full: self._client.delete_async(full, expected), path)
             return
         advance = SetData(self._full(guard.path), b"", guard.version)
-        await self._transact([advance, Delete(self._full(path), expected)], path, 0)
+        steps = [*self._checks(guard.outer), advance, Delete(self._full(path), expected)]
+        await self._transact(steps, path, 0)
+
+    def _checks(self, guard: Guard | None) -> list[Any]:
+        if guard is None:
+            return []
+        return [CheckVersion(self._full(guard.path), guard.version), *self._checks(guard.outer)]
 
     async def restrict(self, path: str, users: Collection[str | Subject]) -> bool:
         """Set a node's ACL so that only the given users have access.
@@ -405,7 +415,7 @@ class ZooKeeperStore:
         cancel = self._watches.add(path, callback, known)
         if is_first and self._state is SessionState.CONNECTED:
             self._arm(path)
-        return cancel
+        return partial(self._unwatch, path, cancel)
 
     async def close(self) -> None:
         if self._closed:
@@ -413,7 +423,6 @@ class ZooKeeperStore:
         self._closed = True
         self._listeners.clear()
         self._watches.clear()
-        self._armed.clear()
         self._fail_unsent(kazoo_errors.ConnectionClosedError)
         self._ready.set()
         if self._heartbeat_task is not None:
@@ -461,15 +470,18 @@ class ZooKeeperStore:
             self._reading.remove(key)
 
     def _list(self, path: str) -> Awaitable[Any]:
-        return self._call(self._client.get_children_async, path)
+        return self._batched(GetChildren, path)
 
     def _sync(self, path: str) -> Awaitable[Any]:
         return self._call(self._client.sync_async, path)
 
-    async def _get(self, path: str) -> Any:
+    def _get(self, path: str) -> Awaitable[Any]:
+        return self._batched(GetData, path)
+
+    async def _batched(self, operation: Callable[[str, None], Any], path: str) -> Any:
         timeout_s, full = await self._connected(), self._full(path)
         response, settle = self._new_response(full)
-        self._gets.submit(Call([GetData(full, None)], len(full), response, settle))
+        self._gets.submit(Call([operation(full, None)], len(full), response, settle))
         return await self._within(response, timeout_s)
 
     async def _transact(self, steps: list[Any], path: str, size_bytes: int) -> None:
@@ -572,15 +584,8 @@ class ZooKeeperStore:
         the connection broke, and every reconnect sets all watches again.
         """
         node = event != EventType.CHILD
-        children = event not in (EventType.CHANGED, EventType.DELETED) and not is_leaf(path)
-        fired = self._armed.get(path)
-        if fired is None:
-
-            def fired(event: WatchedEvent) -> None:
-                if event.type != EventType.NONE:
-                    self._window.to_loop(self._fired, path, event.type)
-
-            self._armed[path] = fired
+        # A deletion consumes both watches, and the node may already exist again.
+        children = event != EventType.CHANGED and not is_leaf(path)
 
         def on_watch_set(value: Any, error: BaseException | None) -> None:
             if error is None and not children and not after_reconnect:
@@ -596,17 +601,36 @@ class ZooKeeperStore:
         requests += [client.get_children_async] if children else []
         for request in requests:
             self._window.submit(
-                partial(request, full, watch=fired),
+                partial(request, full, watch=self._on_kazoo_event),
                 on_watch_set if request is requests[-1] else _ignore,
                 is_wanted=is_watched,
                 in_background=after_reconnect,
             )
 
+    def _unwatch(self, path: str, cancel: Cancel) -> None:
+        """Cancel a callback. After a path's last one, remove its watches from the server too."""
+
+        def is_wanted() -> bool:
+            return self._removes_watches and not self._watches.is_watched(path)
+
+        def on_removed(value: Any, error: BaseException | None) -> None:
+            if isinstance(error, kazoo_errors.UnimplementedError):  # older than 3.5
+                self._removes_watches = False
+
+        was_watched = self._watches.is_watched(path)
+        cancel()
+        if was_watched and is_wanted() and self._state is SessionState.CONNECTED:
+            send = partial(self._requests.send, RemoveWatches(self._client, self._full(path)))
+            self._window.submit(send, on_removed, is_wanted=is_wanted, in_background=True)
+
+    def _on_kazoo_event(self, event: WatchedEvent) -> None:
+        if event.type != EventType.NONE:
+            path = event.path.removeprefix(self.chroot) or "/"
+            self._window.to_loop(self._fired, path, event.type)
+
     def _fired(self, path: str, event: str) -> None:
         """Renew the one-time watches that an event has consumed, and then run the callbacks."""
-        if not self._watches.is_watched(path):
-            self._armed.pop(path, None)
-        elif self._state is SessionState.CONNECTED:
+        if self._watches.is_watched(path) and self._state is SessionState.CONNECTED:
             self._arm(path, event)
 
     # The session.
@@ -635,7 +659,6 @@ class ZooKeeperStore:
         if state == KazooState.CONNECTED:
             self._session_id = session_id & 0xFFFF_FFFF_FFFF_FFFF
             self._state = SessionState.CONNECTED
-            self._armed.clear()
             self._window.open()
             self._ready.set()
             self._listeners.fire(SessionState.CONNECTED)

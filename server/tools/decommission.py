@@ -25,6 +25,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import BookieId, LedgerId
 from magnetar.topic import TopicName
+from metadata.batching import in_batches
 from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.levels import REPAIR
 from metadata.restorations import Restorations
@@ -106,7 +107,6 @@ async def _wait_until_unused(
     obstacles = _Obstacles(parts, bookie)
 
     async def uses_it(ledger_id: LedgerId) -> bool:
-        await reads.spend(1)
         try:
             metadata, version = await parts.records.get(ledger_id)
         except LedgerNotFound:
@@ -121,8 +121,16 @@ async def _wait_until_unused(
             return True
         return bookie in metadata.bookies
 
+    async def using_it(ledger_ids: list[LedgerId]) -> list[LedgerId]:
+        found = []
+        async for ledger_id, is_used in in_batches(uses_it, ledger_ids):
+            await reads.spend(1)
+            if is_used:
+                found.append(ledger_id)
+        return found
+
     started_s = parts.clock.monotonic_s()
-    while left := [one async for one in parts.records.list() if await uses_it(one)]:
+    while left := await using_it([ledger_id async for ledger_id in parts.records.list()]):
         seen.update(left)
         while left:
             moved, spent_s = len(seen) - len(left), parts.clock.monotonic_s() - started_s
@@ -130,7 +138,7 @@ async def _wait_until_unused(
             left_s = spent_s * len(left) / moved if moved and not waiting else None
             on_progress(Progress(moved, len(seen), left_s, waiting))
             await _pause(parts, bookie)
-            left = [one for one in left if await uses_it(one)]
+            left = await using_it(left)
     return sorted(seen)
 
 

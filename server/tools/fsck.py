@@ -26,13 +26,13 @@ from magnetar.errors import (
 from magnetar.ids import LedgerId
 from magnetar.runtime.object_store import ObjectStoreError
 from metadata.backups import DeferredLedgers
+from metadata.batching import in_batches
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, all_topics
 from server.tools.objects import NO_STORE, ObjectCheck
 from server.tools.orphans import Orphans
 
-_READ_AT_ONCE: Final = 64
 _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a damaged copy of"}
 
 
@@ -100,8 +100,9 @@ async def fsck(
     findings += [
         Finding(None, f"its record is damaged: {why}", one) for one, why in damaged.items()
     ]
-    for ledger_id in () if damaged else sorted(listed - owners.keys() - spilled):
-        if why := await orphans.settle(ledger_id):
+    unused = [] if damaged else sorted(listed - owners.keys() - spilled)
+    async for ledger_id, why in in_batches(orphans.settle, unused):
+        if why:
             findings.append(Finding(ledger_id, f"no topic uses it; {why}"))
     report = await count_copies(parts, ledger_ids, repair=repair)
     report.deleted_orphans = orphans.deleted
@@ -151,16 +152,21 @@ async def count_copies(
 
     Open ledgers are read up to their last confirmed entry.
     """
-    total = Report()
-    for ledger_id in ledger_ids:
+
+    async def count(ledger_id: LedgerId) -> Report:
         found = await _check(parts, ledger_id)
         if found.findings:
             if repair:
                 await _repair(parts, ledger_id)
             found = await _check(parts, ledger_id)
             if found.findings and not await parts.records.exists(ledger_id):
-                continue  # it was offloaded or deleted during the check
-            total.repaired_ledgers += repair and not found.findings
+                return Report()  # it was offloaded or deleted during the check
+            found.repaired_ledgers += repair and not found.findings
+        return found
+
+    total = Report()
+    async for _, found in in_batches(count, ledger_ids):
+        total.repaired_ledgers += found.repaired_ledgers
         total.ledgers += found.ledgers
         total.copies += found.copies
         total.intact_copies += found.intact_copies

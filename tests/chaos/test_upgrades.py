@@ -127,7 +127,7 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
 
         wait_for_progress()
         replace_each(tree_environment(), magnetar.__version__)
-        if release != "0.4.0":  # no format is newer than that release
+        if release != "0.4.0":  # which has this policy; going back shows that the formats wait
             assert has_old_formats()
         replace_each(older, release)
         replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)

@@ -19,6 +19,7 @@ DEVICES = 'magnetar_backlog_messages{namespace="a/b",kind="mqtt_session"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
 OFFLOAD = "magnetar_broker_offload_%s_topics"
 DROPS = {"ReplicationDropsMessages"}
+TURN = "magnetar_event_loop_longest_turn_seconds"
 BACKUP = "magnetar_broker_backup_%s"
 
 
@@ -56,6 +57,8 @@ SITUATIONS = {
         },
         set(),
     ),
+    "one long turn": (cluster() | {TURN: "0x57 9 9 9"}, set()),
+    "long turns": (cluster() | {TURN: "0x50 2x10"}, {"ServerStalling"}),
     "a dead consumer": (cluster() | {UNATTENDED: "5x61"}, {"BacklogWithoutConsumers"}),
     "a consumer restarts": (cluster() | {UNATTENDED: "0x50 5x10"}, set()),
     "a dead group": (cluster() | {IDLE % "group": "5x61"}, {"GroupStopped"}),

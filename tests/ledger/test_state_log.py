@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
-from magnetar.errors import LedgerClosed, LedgerFenced
+from ledger.state_snapshot import Snapshot, decode_snapshot, encode_snapshot
+from magnetar.errors import CorruptRecord, LedgerClosed, LedgerFenced
 from tests.ledger.cluster import TOPIC, Cluster, Results, cluster, until
 
 
@@ -131,3 +133,36 @@ async def test_a_fence_ends_a_snapshot_that_waits_for_bookies() -> None:
         with pytest.raises(LedgerFenced):
             await compacting
         await until(lambda: log.state._chain._task is None)
+
+
+@pytest.mark.parametrize("later", [0, 31, 32, 33, 400])
+async def test_a_replay_begins_at_the_last_appended_snapshot_of_any_owner(later: int) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        log, _ = await made.open_log()
+        deltas = [b"delta %d" % number for number in range(later)]
+        for snapshot in ([b"older"], [b"snapshot", b"more"]):
+            log.state.append(b"replaced", Results())
+            log.state.append_snapshot(snapshot)
+        for delta in deltas:
+            log.state.append(delta, Results())
+        await log.state.close()
+        second, _ = await made.open_log("second", seed=2)
+        second.state.append(b"last", Results())
+        await second.state.close()
+
+        third, _ = await made.open_log("third", seed=3)
+
+        assert await third.state.replay() == [b"snapshot", b"more", *deltas, b"last"]
+        assert third.state.size_bytes == log.state.size_bytes + len(b"last")
+
+
+def test_a_snapshot_has_its_golden_bytes_and_a_damaged_one_is_refused() -> None:
+    golden = bytes.fromhex((Path(__file__).parent / "golden/state_snapshot.v2.hex").read_text())
+    snapshot = Snapshot([b"\x01\x02a", b"\x01\x08"], earlier_bytes=258)
+
+    assert encode_snapshot(snapshot) == golden
+    assert decode_snapshot(golden) == snapshot
+    for damaged in (*(golden[:end] for end in range(len(golden))), golden + b"\0"):
+        with pytest.raises(CorruptRecord):
+            decode_snapshot(damaged)

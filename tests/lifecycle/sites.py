@@ -57,6 +57,7 @@ ONE_COPY = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
 LIMITS = BrokerLimits(
     maintenance_interval_s=2,
     schedule_scan_interval_s=2,
+    state_snapshot_records=4,
     listing_pause_s=0.05,
     close_grace_s=0.1,
     probe_timeout_s=10,

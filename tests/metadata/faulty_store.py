@@ -47,6 +47,10 @@ class FaultyStore:
         return self.session.session_id
 
     @property
+    def checks_outer_guards(self) -> bool:
+        return True
+
+    @property
     def session_timeout_s(self) -> float:
         return self.session.session_timeout_s
 

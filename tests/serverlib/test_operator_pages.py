@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
+from prometheus_client import generate_latest
 from prometheus_client.registry import Collector
 
 from magnetar import __version__
-from serverlib.operator_pages import add_operator_pages
+from serverlib.metric_table import MetricTable
+from serverlib.operator_pages import SAMPLES_PER_TURN, _One, _texts, add_operator_pages
 
 
 class NoMetrics(Collector):
@@ -42,6 +44,17 @@ async def page(accept: str) -> tuple[str, str]:
         answer = await client.get("/", headers={"Accept": accept})
         assert answer.status == 200
         return answer.content_type, await answer.text()
+
+
+def test_a_large_family_is_written_in_parts_that_give_the_same_text() -> None:
+    table = MetricTable("test_", {"": {"calls_total{name}": "Two\nlines."}})
+    series = {str(number): 1 for number in range(2 * SAMPLES_PER_TURN + 1)}
+    families = [*table.families({"calls_total": series})]
+
+    parts = [text for family in families for text in _texts(family) if text]
+
+    assert len(parts) == 3
+    assert b"".join(parts) == generate_latest(_One(families[-1]))
 
 
 async def test_a_terminal_gets_text() -> None:

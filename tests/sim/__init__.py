@@ -7,6 +7,7 @@ checks that they find known defects. Start reading at `world`.
 - `loop`, `clock`, `network`, `disk`, `store`, `memory_index`: the simulated machines.
 - `objects`: the object store, its faults and the checks of offloading.
 - `backups`: backups under faults, and their restore into a new cluster.
+- `recreated_topic`: late writes to a topic that was deleted and recreated.
 - `processes`, `broker_process`, `log_owner`, `forwarder`: the real code on those machines.
 - `client_process`, `keyed_consumer`, `mortal_worker`, `messages`: the clients.
 - `operator_tools`, `schedule_operator`, `balancing`: administrative activity.

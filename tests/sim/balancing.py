@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -59,8 +60,8 @@ class SimPeer:
     async def hand_off(self, topic: str, target_id: str) -> None:
         await self._call("hand_off", topic, target_id)
 
-    async def take_over(self, topic: str, owner_address: str) -> None:
-        await self._call("take_over", topic, owner_address)
+    async def take_over(self, topics: Sequence[str], owner_address: str) -> list[str]:
+        return list(await self._call("take_over", tuple(topics), owner_address))
 
     async def drain(self, draining: bool) -> int:
         return int(await self._call("drain", draining))

@@ -16,8 +16,9 @@ from tests.sim.dump import check_all_copies, check_kept
 from tests.sim.history import Place
 from tests.sim.log_owner import TOPIC, LedgerUser, LogOwner, Tailer
 from tests.sim.processes import Process
+from tests.sim.recreated_topic import RecreatedTopic
 from tests.sim.store import MetadataTree
-from tests.sim.world import World
+from tests.sim.world import Outcome, World
 
 WATCHDOG_S = 0.8
 """A leader that makes no progress for this time is replaced, even if it is alive."""
@@ -76,6 +77,13 @@ class LogWorld(World):
         self._state_sent = 0
         self._state_confirmed: list[tuple[int, bytes]] = []
         self.loop.after(WATCHDOG_S, self._watch)
+
+    def run(self) -> Outcome:
+        outcome = super().run()
+        recreated = RecreatedTopic(self.config, keep_trace=self.trace.lines is not None)
+        outcome.violations += recreated.run()
+        outcome.trace += recreated.trace.lines or []
+        return outcome
 
     # --- leadership -------------------------------------------------------------------------
     async def leading(self, owner: LogOwner) -> None:

@@ -792,7 +792,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "hand_off_reads_ahead_with_recovery",
         "M16: the successor fences the owner while it reads ahead",
-        ("ledger/state_log.py", "ledgers.open(ledger_id)", "ledgers.recover(ledger_id)"),
+        (
+            "ledger/state_log.py",
+            "ledgers.open(ledger_id), read",
+            "ledgers.recover(ledger_id), read",
+        ),
         workload="cluster",
     ),
     _mutant(
@@ -800,9 +804,50 @@ CATALOG: tuple[Mutant, ...] = (
         "M16: the successor misses the state that was written after it read ahead",
         (
             "ledger/state_log.py",
-            "            await _read_remaining(reader, read)\n",
-            "            if reader.ledger_id not in read:\n"
-            "                await _read_remaining(reader, read)\n",
+            "await read[reader.ledger_id].catch_up(reader)",
+            "pass",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
+        "recreated_topic_takes_late_write",
+        "M21: deleting a topic leaves the version of its bucket unchanged",
+        (
+            "metadata/topic_nodes.py",
+            "paths.topic(name), version.node, version.bucket",
+            "paths.topic(name), version.node",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "recreated_bucket_takes_late_write",
+        "M21: a write checks only the version of its bucket, which has restarted",
+        ("metadata/bucket_guards.py", ".version, outer=outer)", ".version)"),
+        workload="log",
+    ),
+    _mutant(
+        "snapshot_hides_later_records",
+        "M20: a replay ends with the last snapshot",
+        (
+            "ledger/state_tail.py",
+            "self.records.append(entry)",
+            "self.snapshot_cost or self.records.append(entry)",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
+        "snapshot_sought_in_one_ledger",
+        "M20: the earlier ledgers are skipped although the last has no snapshot",
+        ("ledger/state_log.py", "if tails[-1].snapshot_cost is not None:", "if tails:"),
+        workload="cluster",
+    ),
+    _mutant(
+        "snapshot_appended_late",
+        "M20: a snapshot replaces records that were written after it was taken",
+        (
+            "broker/topic/snapshots.py",
+            "state.append_snapshot(records)",
+            "asyncio.get_running_loop().call_later(0.2, state.append_snapshot, records)",
         ),
         workload="cluster",
     ),

@@ -142,6 +142,8 @@ class MetadataTree:
     def _check_guard(self, guard: Guard | None) -> None:
         if guard is not None and self._node(guard.path).version != guard.version:
             raise BadVersion(f"{guard.path} is not at version {guard.version}")
+        if guard is not None:
+            self._check_guard(guard.outer)
 
     def children(self, path: str) -> list[str]:
         return sorted(self._node(path).children)
@@ -355,6 +357,10 @@ class SimStore:
         self._loop.call_at(
             self._loop.time() + self.session_timeout_s / 3, self._ping, context=host.context
         )
+
+    @property
+    def checks_outer_guards(self) -> bool:
+        return True
 
     @property
     def session_timeout_s(self) -> float:

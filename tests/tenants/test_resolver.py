@@ -23,6 +23,7 @@ from tenants.administration import TenantAdministration
 from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
+from tests.metadata.waiting import Signal
 
 TOPIC = TopicName.parse("persistent://shop/orders/created")
 
@@ -266,3 +267,35 @@ async def test_a_large_message_size_is_stored_so_that_older_brokers_can_read_and
 
     await administration.change_namespace_policies("shop", "images", {name: "8MiB"})
     assert (await PolicyResolver(session).resolve(topic)).max_message_size_bytes == 8 << 20
+
+
+@pytest.mark.parametrize("deleted_here", [True, False])
+async def test_the_watch_on_a_deleted_topics_policies_ends(
+    session: EmbeddedSession, monkeypatch: pytest.MonkeyPatch, deleted_here: bool
+) -> None:
+    monkeypatch.setattr("tenants.record_cache.EXPIRY_S", 0)
+    resolver = PolicyResolver(session)
+    await resolver.resolve(TOPIC)
+    resolver.on_change(reported := Signal())
+
+    if deleted_here:
+        resolver.forget(TOPIC)
+    else:
+        await resolver.sweep()
+    await reported.fired()
+
+    assert resolver._cache.names() == ["cluster", "namespace shop/orders"]
+
+
+async def test_the_watch_on_a_deleted_namespace_ends(
+    session: EmbeddedSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tenants.record_cache.EXPIRY_S", 0)
+    resolver = PolicyResolver(session)
+    await resolver.stored_for_namespace("shop", "orders")
+    resolver._cache.on_dropped = dropped = Signal()
+
+    await NamespaceRepository(session).delete("shop", "orders")
+    await dropped.fired()
+
+    assert resolver._cache.names() == ["cluster"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -51,7 +51,7 @@ class Balancer:
         arrivals: Arrivals,
         claims: Claims,
         connect: Connect,
-        take_over: Callable[[str, str], Awaitable[None]],
+        take_over: Callable[[Sequence[str], str], Awaitable[list[str]]],
         clock: Clock,
         settings: BrokerSettings,
     ) -> None:
@@ -136,9 +136,9 @@ class Balancer:
         self._check_takes_topics()
         await self.arrivals.expect(topic)
 
-    async def take_over(self, topic: str, owner_address: str) -> None:
+    async def take_over(self, topics: Sequence[str], owner_address: str) -> list[str]:
         self._check_takes_topics()
-        await self._take_over(topic, owner_address)
+        return await self._take_over(topics, owner_address)
 
     def _check_takes_topics(self) -> None:
         self._membership.me()

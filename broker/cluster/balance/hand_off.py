@@ -82,7 +82,7 @@ class HandOffs:
             )
         if topic.state.checkpoint_is_due:
             topic.state.checkpoint(lambda _error: None)  # keeps the checkpoint at closing small
-        if topic.state.outgrew(REPLAYED_BYTES):
+        if topic.state.snapshots.outgrew(REPLAYED_BYTES):
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.call_timeout_s):
                     await topic.state.compact()

@@ -24,8 +24,8 @@ class Peer(Protocol):
     async def hand_off(self, topic: str, target_id: str) -> None:
         """Move one of this broker's topics to the broker `target_id`."""
 
-    async def take_over(self, topic: str, owner_address: str) -> None:
-        """Start to take a topic from its unreachable owner. Raise an error to refuse the topic."""
+    async def take_over(self, topics: Sequence[str], owner_address: str) -> list[str]:
+        """Start to take topics from their unreachable owner, and return the accepted ones."""
 
     async def drain(self, draining: bool) -> int:
         """Start or stop draining, and return the number of topics that the broker still has."""
@@ -35,11 +35,11 @@ Connect = Callable[[BrokerRegistration], Peer]
 
 
 async def delegate_takeover(
-    connect: Connect, broker: BrokerRegistration, topic: str, owner_address: str
-) -> None:
+    connect: Connect, broker: BrokerRegistration, topics: Sequence[str], owner_address: str
+) -> list[str]:
     """Call `take_over` with the cluster's identity, because clients lack the permission."""
     with acting_as(SYSTEM):
-        await connect(broker).take_over(topic, owner_address)
+        return await connect(broker).take_over(topics, owner_address)
 
 
 def unreachable(broker: BrokerRegistration) -> Peer:

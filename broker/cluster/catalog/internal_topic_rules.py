@@ -99,9 +99,12 @@ class InternalTopicRules:
                 found |= candidates & await self._of_delayed_exchanges(namespace)
         return found
 
-    async def users_topics(self, tenant: str, namespace: str) -> dict[str, int]:
+    async def users_topics(
+        self, tenant: str, namespace: str, *, cached: bool = True
+    ) -> dict[str, int]:
         """Return `TopicCatalog.partitions_by_topic` without the internal topics."""
-        found = await self._catalog.partitions_by_topic(tenant, namespace)
+        read = self._catalog.cached_partitions if cached else self._catalog.partitions_by_topic
+        found = await read(tenant, namespace)
         for name in await self.among(found):
             del found[name]
         return found

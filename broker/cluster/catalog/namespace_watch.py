@@ -3,7 +3,7 @@
 All watchers share the same metadata reads. The namespace is listed again when one of its topics is
 created, deleted or given more partitions. A topic that is watched by name is read again when its
 record changes. If a read fails, the last list stays in use. A new watcher never gets a cached list:
-its first list is read after the watcher was added.
+its first list is read after the watcher was added. Later lists read only the buckets that changed.
 """
 
 from __future__ import annotations
@@ -196,7 +196,6 @@ class NamespaceWatch:
                     await self._stale.wait()
             except TimeoutError:
                 self._list_again = bool(self._patterns)
-                self._stale_names = set(self._names)
             await self._clock.sleep(max(self._not_before_s - self._clock.monotonic_s(), 0.0))
             self._stale.clear()
             begun_s = self._clock.monotonic_s()
@@ -225,7 +224,12 @@ class NamespaceWatch:
         try:
             await self._read_names(sorted(names))
             if listing:
-                await self._match(await self._internal.users_topics(self.tenant, self._namespace))
+                is_first = any(watcher.pattern for watcher in self._new)
+                await self._match(
+                    await self._internal.users_topics(
+                        self.tenant, self._namespace, cached=not is_first
+                    )
+                )
         except BaseException:
             self._stale_names |= names
             self._list_again = self._list_again or listing

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -32,6 +32,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata.cached import CachedStore
 from metadata.partitioned_topics import (
     AnyTopicRecord,
     PartitionedTopicRecord,
@@ -43,6 +44,7 @@ from metadata.subscriptions import SubscriptionRepository
 from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 from metadata.topic_generations import TopicGenerations
 from metadata.topics import TopicRecord, TopicRepository
+from serverlib.in_turns import in_turns
 from tenants.errors import NamespaceNotFound
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import TopicPolicies
@@ -69,6 +71,35 @@ def _above_limit(name: TopicName, limit: int, _used: int) -> InvalidArgument:
     )
 
 
+async def list_partitions(
+    store: MetadataStore,
+    tenant: str,
+    namespace: str,
+    *,
+    draining: bool = True,
+    catch_up: Callable[[], Awaitable[None]] | None = None,
+) -> dict[str, int]:
+    """Read `TopicCatalog.partitions_by_topic` from a store or its cache.
+
+    Without `catch_up`, a cache may show a new partitioned topic as a plain one.
+    """
+    # The order matters: a partitioned topic enters the index before its name is listed.
+    names = await TopicRepository(store).list(tenant, namespace)
+    if catch_up is not None:
+        await catch_up()
+    partitioned = await PartitionedTopicRepository(store).list(tenant, namespace)
+    found: dict[str, int] = {}
+    async for name in in_turns(names):
+        # Most names are not worth parsing.
+        base = TopicName.parse(name).base.full if PARTITION_MARK in name else name
+        if base not in partitioned:
+            found[name] = 0
+    for record in partitioned.values():
+        if record is not None and not record.deleting:
+            found[record.name] = (record if draining else record.current_layout).partitions
+    return found
+
+
 class TopicCatalog:
     """The topics of the cluster. Every method may raise MetadataError.
 
@@ -79,6 +110,7 @@ class TopicCatalog:
     def __init__(
         self,
         store: MetadataStore,
+        cache: CachedStore,
         resolver: PolicyResolver,
         clock: Clock,
         limits_of: Callable[[str], TenantLimits] = lambda _tenant: NO_LIMITS,
@@ -91,6 +123,7 @@ class TopicCatalog:
         self._subscriptions = SubscriptionRepository(store)
         self._generations = TopicGenerations(store)
         self._store = store
+        self._cache = cache
         self._resolver = resolver
         self._clock = clock
         self._counts = TopicCounts(clock)
@@ -287,7 +320,12 @@ class TopicCatalog:
             await self._partitioned.delete(name.full)
         except NotFound:
             raise TopicNotFound(f"there is no partitioned topic {name.full}") from None
+        await self.notify_deleted(name)
+
+    async def notify_deleted(self, name: TopicName) -> None:
+        """Notify the namespace's watchers, and stop watching the deleted topic's policies."""
         await self.notify_changed(name)
+        self._resolver.forget(name)
 
     async def list_topics(
         self, tenant: str, namespace: str, pattern: str = ""
@@ -312,19 +350,12 @@ class TopicCatalog:
 
         `draining` says whether the partitions that drain after a shrink are counted.
         """
-        # The order matters: a partitioned topic enters the index before its name is listed.
-        names = await self._topics.list(tenant, namespace)
-        partitioned = await self._partitioned.list(tenant, namespace)
-        found: dict[str, int] = {}
-        for name in names:
-            # Most names are not worth parsing.
-            base = TopicName.parse(name).base.full if PARTITION_MARK in name else name
-            if base not in partitioned:
-                found[name] = 0
-        for record in partitioned.values():
-            if record is not None and not record.deleting:
-                found[record.name] = (record if draining else record.current_layout).partitions
-        return found
+        return await list_partitions(self._store, tenant, namespace, draining=draining)
+
+    async def cached_partitions(self, tenant: str, namespace: str) -> dict[str, int]:
+        """Return `partitions_by_topic`, reading only what has changed since the last call."""
+        await self._cache.catch_up()
+        return await list_partitions(self._cache, tenant, namespace, catch_up=self._cache.catch_up)
 
     async def find(self, name: TopicName) -> CatalogTopic | None:
         """Return the topic's name and partitions, or None if it is missing or being deleted."""

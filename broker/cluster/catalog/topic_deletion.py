@@ -185,7 +185,7 @@ class TopicDeletion:
         except (NotFound, BadVersion):
             return  # another broker finished it
         _log.info("deleted %s and its %d ledgers", record.name, len(ledgers))
-        await self._catalog.notify_changed(name)
+        await self._catalog.notify_deleted(name)
 
     async def _is_deleting(self, name: str) -> bool:
         try:

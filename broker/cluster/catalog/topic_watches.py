@@ -56,7 +56,7 @@ class TopicWatches:
         names = self._checked(topics, tenant, local)
         if not pattern and not names:
             raise InvalidArgument("nothing to watch: give topic names or a pattern")
-        await self._resolver.resolve(TopicName(True, tenant, local, "any"))
+        await self._resolver.stored_for_namespace(tenant, local)
         if self._stopped:
             raise NotServing("this broker is leaving the cluster; try another broker")
         if self.watchers >= self._limits.topic_watchers or not self._shares.has_room(tenant, (), 1):

@@ -7,7 +7,8 @@ A client may report in a lookup that it cannot reach the owner. This broker then
 itself, so that one client's bad network cannot move a topic. If the owner responds, this broker
 relays the client's streams to the owner. Otherwise the topic is taken over, by the broker that
 hashing selects among the others, so that they share the work. If that broker does not respond, this
-one takes the topic. Takeovers are rate-limited.
+one takes the topic. One failed probe counts for all topics of that owner, and takeovers above the
+rate limit wait for a later wave.
 
 Brokers report an unreachable owner in the same way, and `for_lookup` decides every takeover.
 """
@@ -17,15 +18,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import zlib
-from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
 from hashlib import blake2b
 from typing import Final, Protocol
 
 from broker.cluster.ownership.placement import Placement
+from broker.cluster.ownership.takeover_limiter import TakeoverLimiter
 from broker.settings import BrokerLimits
+from magnetar.concurrency.batched_calls import BatchedCalls
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import ConnectionFailed, MagnetarError, NotFound, NotOwner
 from magnetar.runtime.clock import Clock
@@ -49,7 +52,7 @@ class Probe(Protocol):
     """Checks whether another broker responds."""
 
     async def probe(self, address: Address, timeout_s: float) -> ProbeResult:
-        """Connect to a broker and wait up to `timeout_s` for its response."""
+        """Connect to a broker and wait `timeout_s` for a sign of life. A busy broker is ALIVE."""
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
         """Return whether the broker reports that it is serving and can reach the metadata store."""
@@ -77,13 +80,19 @@ class Decision:
     broker: BrokerRegistration | None = None
     former: Owner | None = None
     hold_back: bool = False
+    wait_for_wave: Callable[[], Awaitable[None]] | None = None
+    """What the load must await first. It raises NotOwner if `former` responds again."""
+    loading: bool = False
+    """Whether `broker` has just agreed to take the topic over."""
 
 
 HERE = Decision(Verdict.HERE)
 DELEGATION_TIMEOUT_S: Final = 1.0
 """Shorter than a client's timeout for a lookup, so that this broker can still take the topic."""
+MAX_DELEGATED_TOPICS: Final = 128
+"""The limit of one request to take topics over."""
 PROBE_KEPT_S: Final = 1.0
-"""How long `refuses_connections` reuses the result of a probe."""
+"""How long the result of a probe is reused."""
 MAX_PROBES_PER_S: Final = 50
 """The rate of probes above which `refuses_connections` repeats none before `PROBE_KEPT_S`."""
 REFUSAL_TIMEOUT_S: Final = 0.3
@@ -91,8 +100,8 @@ REFUSAL_TIMEOUT_S: Final = 0.3
 UNREACHABLE_AFTER_SESSIONS: Final = 2
 """A broker that stays registered while it fails probes for this many session timeouts is alive."""
 
-Delegate = Callable[[BrokerRegistration, str, str], Awaitable[None]]
-"""Asks a broker to take a topic over from the owner at the given address."""
+Delegate = Callable[[BrokerRegistration, Sequence[str], str], Awaitable[list[str]]]
+"""Asks a broker to take topics over from the owner at an address. Returns the accepted ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,32 +114,8 @@ class _Probed:
     """When the probes began to have this result."""
     is_unreachable: bool
     """Whether they have failed for longer than a dead broker stays registered."""
-
-
-class TakeoverLimiter:
-    """Limits takeovers with a token bucket for all topics and a minimum interval per topic."""
-
-    def __init__(self, limits: BrokerLimits, clock: Clock) -> None:
-        self._limits = limits
-        self._clock = clock
-        self._tokens = limits.takeovers_per_second
-        self._filled_s = clock.monotonic_s()
-        self._last_s: dict[str, float] = {}
-
-    def allow(self, topic: str) -> bool:
-        """Take a token for a takeover of the topic. Return False if either limit forbids it."""
-        now_s = self._clock.monotonic_s()
-        rate = self._limits.takeovers_per_second
-        self._tokens = min(rate, self._tokens + (now_s - self._filled_s) * rate)
-        self._filled_s = now_s
-        pause_s = self._limits.takeover_pause_s
-        while self._last_s and now_s - next(iter(self._last_s.values())) >= pause_s:
-            del self._last_s[next(iter(self._last_s))]
-        if self._tokens < 1 or topic in self._last_s:
-            return False
-        self._tokens -= 1
-        self._last_s[topic] = now_s
-        return True
+    allows_takeovers: bool = False
+    """Whether the probe has confirmed a report that the broker is unreachable."""
 
 
 def preferred(
@@ -176,6 +161,9 @@ class Ownership:
         self._me = me
         self._session_timeout_s = session_timeout_s
         self._delegate = delegate
+        self._delegations = BatchedCalls(
+            self._send_delegation, clock.sleep, max_requests=MAX_DELEGATED_TOPICS
+        )
         self._clock = clock
         self._skipped_until_s: dict[str, float] = {}
         """The brokers that have recently failed a request to take a topic over."""
@@ -265,8 +253,8 @@ class Ownership:
                 return HERE
         if str(target.address) != unreachable_address:
             return Decision(Verdict.ELSEWHERE, target)
-        result = await self.probe(target)
-        if not owned:
+        result = await self._check_report(target)
+        if owner is None or not owned:
             return HERE
         if result is ProbeResult.ALIVE:
             return Decision(Verdict.RELAY, target)
@@ -275,10 +263,42 @@ class Ownership:
             result is ProbeResult.REFUSED or self._limits.probe_timeout_s < DELEGATION_TIMEOUT_S / 2
         )
         if fits and not delegated and (taker := await self._hand_to_successor(topic, target, port)):
-            return Decision(Verdict.ELSEWHERE, taker)
-        if not self._limiter.allow(topic):
+            return Decision(Verdict.ELSEWHERE, taker, loading=True)
+        start_s = self._limiter.schedule(topic, owner, max_wait_s=self._session_timeout_s())
+        if start_s is None:
             return Decision(Verdict.ELSEWHERE, target)
-        return Decision(Verdict.HERE, None, owner, hold_back=result is ProbeResult.SILENT)
+        is_due = start_s <= self._clock.monotonic_s()
+        return Decision(
+            Verdict.HERE,
+            former=owner,
+            hold_back=result is ProbeResult.SILENT,
+            wait_for_wave=None if is_due else partial(self._wait_for_wave, owner, start_s),
+        )
+
+    async def _wait_for_wave(self, former: Owner, start_s: float) -> None:
+        """Wait until `start_s`, or until the former owner's session has ended."""
+        while (broker := await self.owner_alive(former)) is not None:
+            left_s = start_s - self._clock.monotonic_s()
+            await self._clock.sleep(min(max(left_s, 0), PROBE_KEPT_S))
+            if left_s <= PROBE_KEPT_S:
+                if await self._check_report(broker) is ProbeResult.ALIVE:
+                    raise NotOwner(f"{broker.address} responds again; look the topic up again")
+                return
+
+    async def _check_report(self, broker: BrokerRegistration) -> ProbeResult:
+        """Probe a broker that was reported as unreachable, unless that has just been confirmed."""
+        last = self._recent_probe(broker)
+        if last is not None and last.allows_takeovers:
+            return last.result
+        result = await self.probe(broker)
+        if result is not ProbeResult.ALIVE:
+            last = self._last_probes[broker.incarnation]
+            self._last_probes[broker.incarnation] = replace(last, allows_takeovers=True)
+        return result
+
+    def _recent_probe(self, broker: BrokerRegistration) -> _Probed | None:
+        last = self._last_probes.get(broker.incarnation)
+        return last if last and self._clock.monotonic_s() - last.at_s < PROBE_KEPT_S else None
 
     async def probe(self, broker: BrokerRegistration) -> ProbeResult:
         """Probe a broker now. Concurrent callers share one probe."""
@@ -360,21 +380,35 @@ class Ownership:
         if successor is None or successor.broker_id == self._me().broker_id:
             return None
         try:
-            async with asyncio.timeout(DELEGATION_TIMEOUT_S):
-                if await self.probe(successor) is ProbeResult.REFUSED:
-                    raise ConnectionFailed("it refuses connections")
-                await self._delegate(successor, topic, str(owner.address))
-        except NotOwner:
-            return None
-        except (MagnetarError, TimeoutError) as error:
-            _log.info("%s did not take %s over: %r", successor.broker_id, topic, error)
-            self._skip(successor)
-            return None
+            is_taken = await self._delegations.call((successor, str(owner.address)), topic)
         except asyncio.CancelledError:
             # The client's timeout is shorter, so its retry must not wait too.
             self._skip(successor)
             raise
-        return successor
+        return successor if is_taken else None
+
+    async def _send_delegation(
+        self,
+        route: tuple[BrokerRegistration, str],
+        topics: Sequence[str],
+        settle: Callable[[int, bool], None],
+    ) -> None:
+        successor, owner_address = route
+        taken: list[str] = []
+        try:
+            async with asyncio.timeout(DELEGATION_TIMEOUT_S):
+                last = self._recent_probe(successor)
+                result = last.result if last else await self.probe(successor)
+                if result is ProbeResult.REFUSED:
+                    raise ConnectionFailed("it refuses connections")
+                taken = await self._delegate(successor, topics, owner_address)
+        except NotOwner:
+            pass
+        except (MagnetarError, TimeoutError) as error:
+            _log.info("%s did not take %d topics over: %r", successor.broker_id, len(topics), error)
+            self._skip(successor)
+        for index, topic in enumerate(topics):
+            settle(index, topic in taken)
 
     def _skip(self, broker: BrokerRegistration) -> None:
         until_s = self._clock.monotonic_s() + self._limits.takeover_pause_s

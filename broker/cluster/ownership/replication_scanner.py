@@ -2,24 +2,27 @@
 
 Only a topic's owner sends its backlog and heartbeats to other clusters. Without this scanner, a
 topic that no client opens would stop replicating. In a cluster without peers, the scanner does
-nothing.
+nothing. It reads through the cache, so a scan asks the metadata store only for what has changed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
+from broker.cluster.ownership.cached_topics import CachedTopics
+from broker.cluster.ownership.ownership import Ownership
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.topic.replication.replica import Site
 from broker.topic.replication.routes import routes_of
+from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, NotOwner
+from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
-from metadata.store import MetadataStore
-from metadata.tenants import NamespaceRepository, TenantRepository
-from tenants.resolver import PolicyResolver
+from serverlib.in_turns import in_turns
+from tenants.errors import NamespaceNotFound, PolicyError
 
 _log = logging.getLogger(__name__)
 
@@ -34,16 +37,17 @@ class ReplicationScanner:
 
     def __init__(
         self,
-        store: MetadataStore,
-        resolver: PolicyResolver,
+        cached: CachedTopics,
+        ownership: Ownership,
+        broker_id: str,
         site: Site,
         list_topics: Callable[[str, str], Awaitable[dict[str, int]]],
         is_candidate: Callable[[str], bool],
         open_topic: Visit,
     ) -> None:
-        self._tenants = TenantRepository(store)
-        self._namespaces = NamespaceRepository(store)
-        self._resolver = resolver
+        self._cached = cached
+        self._ownership = ownership
+        self._broker_id = broker_id
         self._site = site
         self._list_topics = list_topics
         self._is_candidate = is_candidate
@@ -62,35 +66,45 @@ class ReplicationScanner:
                 await self._soon.wait()
                 continue
             try:
-                await self._scan()
+                await self.scan()
             except MagnetarError as error:
                 _log.info("scanning for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
 
-    async def _scan(self) -> None:
-        waiting = iter([name async for name in self._topics() if self._is_candidate(name.full)])
+    async def scan(self) -> None:
+        """Scan once. Raises MetadataError."""
+        await self._cached.store.catch_up()
+        waiting: list[TopicName] = []
+        async for tenant, namespace in self._cached.namespaces():
+            with suppress(NamespaceNotFound):
+                topics = await self._maybe_replicated(tenant, namespace)
+                async for name in in_turns(_partitions(topics)):
+                    if self._is_candidate(name.full):
+                        waiting.append(name)
+        await for_each(self._visit, waiting, self._site.limits.replication.scan_concurrency)
 
-        async def work() -> None:
-            for name in waiting:
-                await self._visit(name)
-
-        async with asyncio.TaskGroup() as group:
-            for _ in range(self._site.limits.replication.scan_concurrency):
-                group.create_task(work())
-
-    async def _topics(self) -> AsyncIterator[TopicName]:
-        for tenant in await self._tenants.list():
-            for namespace in await self._namespaces.list(tenant):
-                for full, partitions in (await self._list_topics(tenant, namespace)).items():
-                    name = TopicName.parse(full)
-                    for one in [*map(name.with_partition, range(partitions))] or [name]:
-                        yield one
+    async def _maybe_replicated(self, tenant: str, namespace: str) -> dict[str, int]:
+        """Return the number of partitions of each topic that may be replicated."""
+        with suppress(PolicyError):  # a topic's own policies may resolve the conflict
+            policies = await self._cached.inherited_policies(tenant, namespace)
+            if not routes_of(policies, self._site.peers.own_name):
+                names = await self._cached.with_own_policies(tenant, namespace)
+                return {
+                    name: summary.partitions
+                    async for name in in_turns(names)
+                    if (summary := await self._cached.summary(name)).exists
+                }
+        return await self._list_topics(tenant, namespace)
 
     async def _visit(self, name: TopicName) -> None:
+        await yield_to_loop()
         try:
-            if routes_of(await self._resolver.resolve(name), self._site.peers.own_name):
+            if not routes_of(await self._cached.policies(name), self._site.peers.own_name):
+                return
+            owner = self._ownership.registration_of((await self._cached.summary(name.full)).owner)
+            if owner is None or owner.broker_id == self._broker_id:
                 await self._open_topic(name.full)
         except NotOwner:
             return
@@ -101,3 +115,9 @@ class ReplicationScanner:
                 error,
                 exc_info=not isinstance(error, MagnetarError),
             )
+
+
+def _partitions(topics: dict[str, int]) -> Iterator[TopicName]:
+    for full, partitions in topics.items():
+        name = TopicName.parse(full)
+        yield from map(name.with_partition, range(partitions)) if partitions else [name]

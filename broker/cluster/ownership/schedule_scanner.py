@@ -5,8 +5,8 @@ owner would deliver no delayed messages until a client opened it.
 
 The metadata store lists the topics with delayed messages, and hashing assigns each topic to one
 broker. A broker checks its assigned topics periodically, and whenever a broker joins or leaves.
-Topics without a known live owner are checked first. The remaining topics are checked at a limited
-rate.
+Topics without a known live owner are checked first. The remaining topics are checked in the
+cache, and read at a limited rate if they have changed.
 """
 
 from __future__ import annotations
@@ -15,16 +15,19 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 
+from broker.cluster.ownership.cached_topics import CachedTopics
 from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.settings import BrokerLimits
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound
 from magnetar.ids import LedgerId
-from magnetar.runtime.clock import Clock
+from magnetar.runtime.clock import Clock, yield_to_loop
 from metadata.brokers import BrokerDirectory
+from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import MetadataStore
 from metadata.topics import Owner, TopicRepository
+from serverlib.in_turns import in_turns
 
 _log = logging.getLogger(__name__)
 
@@ -35,6 +38,7 @@ class ScheduleScanner:
     def __init__(
         self,
         store: MetadataStore,
+        cached: CachedTopics,
         registry: TopicRegistry,
         ownership: Ownership,
         directory: BrokerDirectory,
@@ -45,6 +49,7 @@ class ScheduleScanner:
         limits: BrokerLimits,
     ) -> None:
         self._topics = TopicRepository(store)
+        self._cached = cached
         self._registry = registry
         self._ownership = ownership
         self._directory = directory
@@ -113,7 +118,11 @@ class ScheduleScanner:
         others: list[tuple[str, list[LedgerId]]] = []
         owners: dict[str, Owner] = {}
         unmarked = set(self._left)
-        async for part in self._topics.scheduled.by_bucket():
+        await self._cached.store.catch_up()
+        # No other broker checks a topic that was left here, so its mark must not be missed.
+        index = self._topics.scheduled if unmarked else ScheduledTopics(self._cached.store)
+        async for part in index.by_bucket():
+            await yield_to_loop()
             unmarked.difference_update(part)
             for name, marks in part.items():
                 if not self._is_mine(name):
@@ -127,11 +136,22 @@ class ScheduleScanner:
         self._owners = owners
         self._left -= unmarked
         await self._check_all(orphaned)
-        for name, marks in others:
+        async for name, marks in in_turns(others):
             if self._soon.is_set():
                 return
+            if len(marks) == 1 and await self._is_unchanged(name):
+                continue
             await self._try_check(name, marks)
             await self._clock.sleep(1 / self._limits.schedule_scan_reads_per_second)
+
+    async def _is_unchanged(self, name: str) -> bool:
+        """Return whether a topic still has delayed messages, and its last known owner."""
+        try:
+            summary = await self._cached.summary(name)
+        except MagnetarError:
+            return False
+        is_served = summary.has_schedule and summary.owner == self._owners.get(name)
+        return is_served and name not in self._left
 
     def _is_mine(self, name: str) -> bool:
         if name in self._left:
@@ -148,7 +168,7 @@ class ScheduleScanner:
         waiting = iter(marked)
 
         async def work() -> None:
-            for name, marks in waiting:
+            async for name, marks in in_turns(waiting):
                 await self._try_check(name, marks)
 
         async with asyncio.TaskGroup() as group:

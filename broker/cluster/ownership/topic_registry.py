@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 from broker.cluster.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
+from ledger.load_admission import LoadAdmission
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.soft_limit import SoftLimit
 from magnetar.errors import (
     ConnectionFailed,
     InvalidFrame,
@@ -24,13 +24,9 @@ from magnetar.errors import (
 )
 from metadata.brokers import BrokerRegistration
 
-CONCURRENT_LOADS: Final = 128
-"""With more, all loads of a mass takeover would finish late, and their requests would time out."""
 MANY_LOADS: Final = 24
 MANY_LOADS_LINGER_S: Final = 3.0
 """Loads come in waves, and the producers of a loaded topic still have to open its next ledger."""
-SLOW_LOAD_S: Final = 2.0
-"""The time after which a load stops counting, so that it cannot hold up other topics."""
 
 Load = Callable[[str, Decision], Awaitable[Topic]]
 MAX_FAILURES: Final = 1_000
@@ -51,7 +47,7 @@ class TopicRegistry:
     def __init__(self, load: Load, limits: BrokerLimits) -> None:
         self._load = load
         self._limits = limits
-        self._loads = SoftLimit(CONCURRENT_LOADS, SLOW_LOAD_S)
+        self._loads = LoadAdmission(limits.load_timeout_s)
         self._topics: dict[str, Topic] = {}
         self._loading: dict[str, asyncio.Task[Topic]] = {}
         self._loading_many_until_s = -math.inf
@@ -135,13 +131,16 @@ class TopicRegistry:
         return task
 
     async def _run_load(self, name: str, decision: Decision) -> Topic:
+        if decision.wait_for_wave is not None:
+            await decision.wait_for_wave()
         await self.until_closed(name)
         try:
-            async with self._loads.permit(), asyncio.timeout(self._limits.load_timeout_s):
+            async with self._loads.admitted():
                 topic = await self._load(name, decision)
         except TimeoutError:
             raise OperationTimeout(
-                f"{name} was not loaded within {self._limits.load_timeout_s:g} s; try again"
+                f"loading {name} made no progress for {self._limits.load_timeout_s:g} s (setting"
+                " load_timeout_s); try again"
             ) from None
         self._topics[name] = topic
         return topic

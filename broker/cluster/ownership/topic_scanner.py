@@ -4,6 +4,8 @@ Retention and message expiry also apply to topics that no broker has loaded, and
 owner may have left work unfinished. Hashing therefore assigns each topic to one broker. The broker
 slowly scans its assigned topics, and loads a topic if it needs maintenance. Regular maintenance
 then does the work and unloads the topic again.
+
+The scan reads through the cache. It asks the metadata store again before it acts on a topic.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import math
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
+from broker.cluster.ownership.cached_topics import CachedTopics
 from broker.cluster.ownership.claims import RELEASED, Claims
 from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
@@ -27,9 +30,9 @@ from metadata.brokers import BrokerDirectory
 from metadata.levels import OFFLOAD
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
-from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topics import NO_LEDGER_ID, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
+from serverlib.in_turns import in_turns
 from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
 from tenants.resolver import PolicyResolver
 from tenants.timestamps import max_ahead_ms
@@ -51,6 +54,7 @@ class TopicScanner:
     def __init__(
         self,
         store: MetadataStore,
+        cached: CachedTopics,
         resolver: PolicyResolver,
         registry: TopicRegistry,
         ownership: Ownership,
@@ -65,8 +69,9 @@ class TopicScanner:
         can_offload: bool = False,
     ) -> None:
         self._can_offload = can_offload
-        self._tenants = TenantRepository(store)
-        self._namespaces = NamespaceRepository(store)
+        self._cached = cached
+        self._cached_topics = TopicRepository(cached.store)
+        self._cached_records = PartitionedTopicRepository(cached.store)
         self._topics = TopicRepository(store)
         self._resolver = resolver
         self._registry = registry
@@ -107,6 +112,8 @@ class TopicScanner:
         async for name in self._mine():
             await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
             try:
+                if not await self._may_be_due(name):
+                    continue
                 record = await self._topics.peek(name.full)
             except InvalidArgument:
                 await self._check_partitioned(name, finish_partitioned, is_stuck=name.full in seen)
@@ -115,10 +122,17 @@ class TopicScanner:
                 _log.info("%s was not checked; trying again in the next scan: %s", name, error)
                 continue
             try:
-                if await self._is_due(name, record):
+                if await self._is_due(name, record, self._topics):
                     await self._visit(name, record)
             except MagnetarError as error:
                 _log.info("%s was not loaded; trying again in the next scan: %s", name, error)
+
+    async def _may_be_due(self, name: TopicName) -> bool:
+        record = await self._cached_records.read(name.full)
+        if isinstance(record, PartitionedTopicRecord):
+            return record.deleting or record.current_layout.partitions < record.partitions
+        is_claimed = name.full in self._claims.names  # an outdated record must not end a claim
+        return is_claimed or await self._is_due(name, record, self._cached_topics)
 
     async def _check_partitioned(
         self, name: TopicName, finish: Visit | None, *, is_stuck: bool
@@ -149,20 +163,20 @@ class TopicScanner:
         broker as the owner. Topics that are loaded here are skipped.
         """
         gone = set(self._claims.names)
-        for tenant in await self._tenants.list():
-            for namespace in await self._namespaces.list(tenant):
-                for full in await self._topics.list(tenant, namespace):
-                    gone.discard(full)
-                    mine = full in self._claims.names or self._is_preferred(full)
-                    if mine and self._registry.get(full) is None:
-                        yield TopicName.parse(full)
+        await self._cached.store.catch_up()
+        async for tenant, namespace in self._cached.namespaces():
+            async for full in in_turns(await self._cached_topics.list(tenant, namespace)):
+                gone.discard(full)
+                mine = full in self._claims.names or self._is_preferred(full)
+                if mine and self._registry.get(full) is None:
+                    yield TopicName.parse(full)
         self._claims.names -= gone
 
     def _is_preferred(self, full: str) -> bool:
         chosen = preferred(full, self._directory.all())
         return chosen is not None and chosen.broker_id == self._broker_id
 
-    async def _is_due(self, name: TopicName, record: TopicRecord) -> bool:
+    async def _is_due(self, name: TopicName, record: TopicRecord, topics: TopicRepository) -> bool:
         if self._registry.is_busy_with(name.full):
             return False
         owner = record.owner
@@ -188,8 +202,9 @@ class TopicScanner:
         if record.unloaded is None and name.full not in self._visited:
             return True  # an older release unloaded it, without recording its backlogs
         if record.pages:
-            record, _ = await self._topics.get(name.full)
-        policies, now_ms = await self._resolver.resolve(name), self._clock.wall_ms()
+            record, _ = await topics.get(name.full)
+        policies = await self._cached.policies(name)
+        now_ms = self._clock.wall_ms()
         if (self._can_offload and self._resolver.format_level() >= OFFLOAD) and (
             to_upload(record, policies, now_ms) or to_free(record, policies, now_ms)
         ):

@@ -19,6 +19,7 @@ from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.levels import KAFKA_DATA
 from metadata.topics import TopicRecord
+from serverlib.in_turns import in_turns
 from tenants.acl_index import DESCRIBE, READ
 
 
@@ -60,16 +61,14 @@ class OffsetRequests:
         """
         await self._authorize(principal, "cluster.get", Resource())
         wanted = TopicPattern(pattern) if pattern else None
-        found = await self._context.catalog.partitions_by_topic(
-            namespace.tenant, namespace.namespace
-        )
+        found = await self._context.catalog.cached_partitions(namespace.tenant, namespace.namespace)
         internal = await self._context.internal_topics.among(found)
-        names = [*map(TopicName.parse, sorted(found))]
-        names = [one for one in names if one.full not in internal or is_offsets_topic(one)]
-        if wanted is not None:
-            names = [one for one in names if wanted.matches(one.local)]
         return [
-            one for one in names if await self._access.allows(principal, LOOKUP, Resource.of(one))
+            name
+            async for name in in_turns(map(TopicName.parse, sorted(found)))
+            if (name.full not in internal or is_offsets_topic(name))
+            and (wanted is None or wanted.matches(name.local))
+            and await self._access.allows(principal, LOOKUP, Resource.of(name))
         ]
 
     async def describe(self, principal: Principal, name: TopicName) -> TopicDescription:

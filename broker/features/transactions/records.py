@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum, unique
@@ -46,6 +47,14 @@ class TransactionFinished(FeatureRecord):
 
 
 @dataclass(frozen=True, slots=True)
+class OutcomesStored(FeatureRecord):
+    """Many finished transactions of a snapshot, oldest first. It needs level `STATE_SNAPSHOTS`."""
+
+    transaction_ids: tuple[int, ...]
+    statuses: tuple[Status, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class ProducerStored(FeatureRecord):
     """A record of the producer that has a transactional id. NO_PRODUCER removes the id."""
 
@@ -65,6 +74,7 @@ CoordinatorRecord = (
     | UseAdded
     | TransactionDecided
     | TransactionFinished
+    | OutcomesStored
     | ProducerStored
 )
 
@@ -77,6 +87,7 @@ class _Kind(IntEnum):
     FINISHED = 88
     PRODUCER_STORED = 89
     USE_ADDED = 90
+    OUTCOMES_STORED = 93
 
 
 def _write(record: CoordinatorRecord) -> Writer:
@@ -91,9 +102,20 @@ def _write(record: CoordinatorRecord) -> Writer:
             return Writer(_Kind.DECIDED).values(transaction_id, status)
         case TransactionFinished(transaction_id, status):
             return Writer(_Kind.FINISHED).values(transaction_id, status)
+        case OutcomesStored(transaction_ids, statuses):
+            packed = struct.pack(f">{len(transaction_ids)}Q", *transaction_ids)
+            return Writer(_Kind.OUTCOMES_STORED).values(packed, bytes(statuses))
         case ProducerStored(name, producer, previous, timeout_ms, used_ms, status):
             out = Writer(_Kind.PRODUCER_STORED)
             return out.values(name, *producer, *previous, timeout_ms, used_ms, status)
+
+
+def _read_outcomes(data: Reader) -> OutcomesStored:
+    packed = data.blob()
+    statuses = tuple(map(Status, data.blob()))
+    if len(packed) != 8 * len(statuses):
+        raise ValueError(f"{len(statuses)} outcomes have {len(packed)} bytes of transaction ids")
+    return OutcomesStored(struct.unpack(f">{len(statuses)}Q", packed), statuses)
 
 
 _READERS: Final[Mapping[int, Callable[[Reader], CoordinatorRecord]]] = {
@@ -104,6 +126,7 @@ _READERS: Final[Mapping[int, Callable[[Reader], CoordinatorRecord]]] = {
     _Kind.USE_ADDED: lambda data: UseAdded(data.number(), Use(data.text(), data.text())),
     _Kind.DECIDED: lambda data: TransactionDecided(data.number(), Status(data.number())),
     _Kind.FINISHED: lambda data: TransactionFinished(data.number(), Status(data.number())),
+    _Kind.OUTCOMES_STORED: _read_outcomes,
     _Kind.PRODUCER_STORED: lambda data: ProducerStored(
         data.text(),
         read_producer(data),

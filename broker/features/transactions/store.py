@@ -11,6 +11,7 @@ from broker.api.transactions import NO_PRODUCER, Status, TransactionInfo
 from broker.features.transactions.api import Use
 from broker.features.transactions.records import (
     CoordinatorRecord,
+    OutcomesStored,
     ParticipantsAdded,
     ProducerStored,
     TransactionBegun,
@@ -18,7 +19,9 @@ from broker.features.transactions.records import (
     TransactionFinished,
     UseAdded,
 )
+from metadata.levels import STATE_SNAPSHOTS
 
+OUTCOMES_PER_RECORD: Final = 5_000
 TOPICS_PER_RECORD: Final = 500
 RECENT_OUTCOMES: Final = 1_000
 
@@ -76,6 +79,8 @@ class TransactionStore:
                 self._recent[transaction_id] = status, tenants
                 if len(self._recent) > RECENT_OUTCOMES:
                     self._recent.popitem(last=False)
+            case OutcomesStored(transaction_ids, statuses):
+                self.outcomes.update(zip(transaction_ids, statuses, strict=True))
             case ProducerStored():
                 self.producers[record.transactional_id] = record
                 self.time_ms = max(self.time_ms, record.used_ms)
@@ -106,8 +111,15 @@ class TransactionStore:
         while len(self.outcomes) > kept:
             self.outcomes.popitem(last=False)
 
-    def snapshot(self) -> Iterator[CoordinatorRecord]:
-        yield from (TransactionFinished(*one) for one in self.outcomes.items())
+    def snapshot(self, level: int) -> Iterator[CoordinatorRecord]:
+        if level >= STATE_SNAPSHOTS:
+            transaction_ids = tuple(self.outcomes)
+            statuses = tuple(self.outcomes.values())
+            for start in range(0, len(statuses), OUTCOMES_PER_RECORD):
+                part = slice(start, start + OUTCOMES_PER_RECORD)
+                yield OutcomesStored(transaction_ids[part], statuses[part])
+        else:
+            yield from (TransactionFinished(*outcome) for outcome in self.outcomes.items())
         for transaction_id, one in self.unfinished.items():
             yield TransactionBegun(one.info)
             yield from added(transaction_id, [*one.participants])

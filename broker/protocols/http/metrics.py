@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import Final
+from typing import Any, Final
 
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
@@ -14,14 +14,15 @@ from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.transactions.feature import count_unfinished
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.dispatch_metrics import dispatch_metrics
-from broker.protocols.http.offload_metrics import OFFLOAD_METRICS, offload_values
+from broker.protocols.http.offload_metrics import OFFLOAD_METRICS, offload_sums, offload_values
 from broker.protocols.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
 from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
 from broker.service.broker import Broker
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from metadata.backups import BackupsRecord
-from serverlib.metric_table import MetricTable, Value
+from metadata.unloaded_state import UnloadedState
+from serverlib.metric_table import PAUSE, MetricTable, Value, slices
 
 BROKER_METRICS: Final = MetricTable(
     "magnetar_broker_",
@@ -187,20 +188,12 @@ class BrokerMetrics(Collector):
             return
         broker, handlers = context.broker, [handler.counters for handler in context.handlers]
         topics = broker.registry.all()
-        subscriptions = [one for topic in topics for one in topic.subscriptions()]
         unloaded = [one for one in broker.inventory.unloaded() if not broker.registry.get(one[0])]
         values: dict[str, Value] = {
             **_totals(broker),
-            **_of_topics(topics),
-            **_of_compactions(topics),
-            **offload_values(broker.parts.offloading, topics, [one for _, one in unloaded]),
+            **offload_values(broker.parts.offloading),
             **_of_backups(broker.parts.backups.last_record),
-            **_of_mqtt(broker, topics),
-            **_of_queues(broker, subscriptions),
-            **_of_subscriptions(subscriptions),
-            **dispatch_metrics(subscriptions),
-            "backlog_messages": sum(one.backlog_messages for one in subscriptions)
-            + sum(state.backlog_messages for _, state in unloaded),
+            **_of_router(broker),
             "schedule_held_topics": broker.parts.schedule_memory.held_topics,
             "topic_watchers": broker.parts.topic_watches.watchers,
             "tail_cache_bytes": broker.parts.cache.size_bytes,
@@ -215,16 +208,45 @@ class BrokerMetrics(Collector):
             "admin_failed_calls_total": sum(one.admin_failed_calls for one in handlers),
             "serving": broker.serving,
         }
-        snapshot = TopicSnapshot(topics, broker.settings.metrics.subscriptions)
-        snapshot.add_unloaded(unloaded, broker.settings.metrics)
+        for sums in _sums(topics, [state for _, state in unloaded]):
+            _add(values, sums)
+            yield PAUSE
+        snapshot = TopicSnapshot()
+        yield from snapshot.add_loaded(topics, broker.settings.metrics.subscriptions)
+        yield from snapshot.add_unloaded(unloaded, broker.settings.metrics)
         yield from BROKER_METRICS.families(values)
         yield from TOPIC_METRICS.families(
             snapshot.values | snapshot.discarded(broker.parts.site.discarded)
         )
         named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
-        yield from named.families(pulsar_values(snapshot, broker.clock.monotonic_s()))
+        aliases = yield from pulsar_values(snapshot, broker.clock.monotonic_s())
+        yield from named.families(aliases)
         for other in self._others:
             yield from other.collect()
+
+
+def _sums(loaded: Sequence[Topic], unloaded: Sequence[UnloadedState]) -> Iterator[dict[str, Value]]:
+    """Yield the parts of the metrics that are sums, each for a few topics or subscriptions."""
+    for topics in slices(loaded):
+        yield (
+            _of_topics(topics)
+            | _of_compactions(topics)
+            | _of_mqtt(topics)
+            | offload_sums(topics, ())
+        )
+        for subscriptions in slices([one for topic in topics for one in topic.subscriptions()]):
+            yield _of_subscriptions(subscriptions) | dispatch_metrics(subscriptions)
+    for states in slices(unloaded):
+        backlog = sum(state.backlog_messages for state in states)
+        yield offload_sums((), states) | {"backlog_messages": backlog}
+
+
+def _add(totals: dict[str, Any], sums: Mapping[str, Any]) -> None:
+    for name, value in sums.items():
+        if isinstance(value, Mapping):
+            _add(totals.setdefault(name, {}), value)
+        else:
+            totals[name] = totals.get(name, 0) + value
 
 
 def _totals(broker: Broker) -> dict[str, Value]:
@@ -233,13 +255,14 @@ def _totals(broker: Broker) -> dict[str, Value]:
     counted |= asdict(broker.parts.forwarding.counters)
     decided = asdict(broker.parts.transactions.counters)
     counted |= {f"transactions_{name}": value for name, value in decided.items()}
+    counted |= {f"mqtt_{name}": value for name, value in asdict(broker.parts.mqtt_counters).items()}
     counted["takeovers"] = broker.parts.ownership.takeovers_total
     counted["hand_offs"] = broker.balancer.hand_offs.completed
     counted["failed_hand_offs"] = broker.balancer.hand_offs.failed
     return {f"{name}_total": value for name, value in counted.items()}
 
 
-def _of_topics(topics: list[Topic]) -> dict[str, Value]:
+def _of_topics(topics: Sequence[Topic]) -> dict[str, Value]:
     return {
         "topics": len(topics),
         "producers": sum(len(one.publishing.producers) for one in topics),
@@ -264,35 +287,29 @@ def _of_topics(topics: list[Topic]) -> dict[str, Value]:
     }
 
 
-def _of_queues(broker: Broker, subscriptions: Sequence[Subscription]) -> dict[str, Value]:
+def _of_router(broker: Broker) -> dict[str, Value]:
     counters = broker.exchanges.router.counters
-    letters = [one.overrides.dead_letters for one in subscriptions if one.overrides]
     return {
         "routed_messages_total": counters.routed,
         "unroutable_messages_total": counters.unroutable,
         "queue_refused_messages_total": counters.refused,
         "queue_dead_lettered_messages_total": counters.dead_lettered,
         "queue_discarded_messages_total": counters.discarded,
-        "queue_dead_letter_problems": sum(
-            isinstance(one, ExchangeDeadLetters) and bool(one.problem) for one in letters
-        ),
     }
 
 
-def _of_mqtt(broker: Broker, topics: list[Topic]) -> dict[str, Value]:
+def _of_mqtt(topics: Sequence[Topic]) -> dict[str, Value]:
     features = [found for one in topics if (found := one.features.get(Mqtt))]
     stores = [one.store for one in features]
-    counters = asdict(broker.parts.mqtt_counters)
     return {
         "mqtt_connections": sum(one.connections for one in features),
         "mqtt_sessions": sum(len(one.sessions) for one in stores),
         "mqtt_queued_messages": sum(one.queued_messages for one in stores),
         "mqtt_retained_bytes": sum(one.retained.memory_bytes for one in stores),
-        **{f"mqtt_{name}_total": value for name, value in counters.items()},
     }
 
 
-def _of_compactions(topics: list[Topic]) -> dict[str, Value]:
+def _of_compactions(topics: Sequence[Topic]) -> dict[str, Value]:
     states = [state for one in topics if (state := one.compactor.stats()) is not None]
     return {
         "compacting_topics": sum(one.status == "RUNNING" for one in states),
@@ -311,8 +328,13 @@ def _of_backups(record: BackupsRecord) -> dict[str, Value]:
     }
 
 
-def _of_subscriptions(subscriptions: list[Subscription]) -> dict[str, Value]:
+def _of_subscriptions(subscriptions: Sequence[Subscription]) -> dict[str, Value]:
+    letters = [one.overrides.dead_letters for one in subscriptions if one.overrides]
     return {
+        "queue_dead_letter_problems": sum(
+            isinstance(one, ExchangeDeadLetters) and bool(one.problem) for one in letters
+        ),
+        "backlog_messages": sum(one.backlog_messages for one in subscriptions),
         "subscriptions": len(subscriptions),
         "consumers": sum(len(one.consumers) for one in subscriptions),
         "expired_messages": sum(one.expiry.expired_messages for one in subscriptions),

@@ -32,11 +32,8 @@ OFFLOAD_METRICS: Final = {
 }
 
 
-def offload_values(
-    offloading: Offloading | None, topics: Sequence[Topic], unloaded: Sequence[UnloadedState]
-) -> dict[str, Value]:
-    """Return the values of `OFFLOAD_METRICS`."""
-    counters = asdict(offloading.store.counters if offloading else OffloadCounters())
+def offload_sums(topics: Sequence[Topic], unloaded: Sequence[UnloadedState]) -> dict[str, Value]:
+    """Return those values of `OFFLOAD_METRICS` that are sums over topics."""
     states = [state for one in topics if (state := offload_stats(one)) is not None]
     return {
         "offloaded_bytes": sum(one.offloaded_bytes for one in states)
@@ -46,6 +43,13 @@ def offload_values(
         "offload_due_bytes": sum(one.due_bytes for one in states),
         "offload_failing_topics": sum(bool(one.last_error) for one in states),
         "offload_unreadable_topics": sum(bool(one.read_error) for one in states),
+    }
+
+
+def offload_values(offloading: Offloading | None) -> dict[str, Value]:
+    """Return the other values of `OFFLOAD_METRICS`."""
+    counters = asdict(offloading.store.counters if offloading else OffloadCounters())
+    return {
         "offload_cache_bytes": offloading.store.cache.size_bytes if offloading else 0,
         "offload_pending_deletions": offloading.cleaner.pending if offloading else 0,
         **{f"offload_{name}_total": value for name, value in counters.items()},

@@ -5,15 +5,17 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from typing import Final
+
+from prometheus_client.core import Metric
 
 from broker.protocols.http.topic_metrics import BY_SUBSCRIPTION, BY_TOPIC, Labels, TopicSnapshot
 from broker.topic.meters import Meters
 from magnetar import __version__
 from magnetar.cluster_names import DEFAULT_CLUSTER
 from serverlib.histogram import Histogram, quantiles_ms
-from serverlib.metric_table import MetricTable, Value
+from serverlib.metric_table import PAUSE, MetricTable, Value, slices
 
 _ALIASES: Final = {
     "topics_count": "topic_loaded",
@@ -81,17 +83,24 @@ PULSAR_METRICS: Final = MetricTable(
 )
 
 
-def pulsar_values(snapshot: TopicSnapshot, now_s: float) -> dict[str, Value]:
-    """Return the values of `PULSAR_METRICS`."""
+def pulsar_values(
+    snapshot: TopicSnapshot, now_s: float
+) -> Generator[Metric, None, dict[str, Value]]:
+    """Yield pauses, and return the values of `PULSAR_METRICS`."""
     recent: dict[str, dict[Labels, float]] = defaultdict(dict)
-    for labels, series in snapshot.series.items():
-        for name, value in _last_minute(series.meters, now_s):
-            recent[name][labels] = value
-    for labels, subscription in snapshot.subscriptions.items():
-        traffic = subscription.dispatcher.traffic.read(now_s)
-        recent["subscription_msg_rate_out"][labels] = traffic.messages_per_second
-        recent["subscription_msg_throughput_out"][labels] = traffic.bytes_per_second
-    latencies = [one.meters.publish_seconds.last_minute(now_s) for one in snapshot.series.values()]
+    latencies = []
+    for some_series in slices([*snapshot.series.items()]):
+        for labels, series in some_series:
+            latencies.append(series.meters.publish_seconds.last_minute(now_s))
+            for name, value in _last_minute(series.meters, now_s):
+                recent[name][labels] = value
+        yield PAUSE
+    for subscriptions in slices([*snapshot.subscriptions.items()]):
+        for labels, subscription in subscriptions:
+            traffic = subscription.dispatcher.traffic.read(now_s)
+            recent["subscription_msg_rate_out"][labels] = traffic.messages_per_second
+            recent["subscription_msg_throughput_out"][labels] = traffic.bytes_per_second
+        yield PAUSE
     return {
         "version_info": {__version__: 1},
         "broker_publish_latency": quantiles_ms([sum(one) for one in zip(*latencies, strict=True)]),

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable, Mapping, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final, Generic, TypeVar, cast
+
+from prometheus_client.core import Metric
 
 from broker.features.groups.feature import (
     GROUP,
@@ -24,7 +27,7 @@ from magnetar.admin.topic_values import ReplicationStats, SubscriptionLag
 from magnetar.dead_letter import REDRIVE
 from metadata.unloaded_state import UnloadedState
 from serverlib.histogram import Histogram
-from serverlib.metric_table import MetricTable, Value
+from serverlib.metric_table import ITEMS_PER_PAUSE, PAUSE, MetricTable, Value
 
 BY_TOPIC: Final = "{namespace,topic}"
 BY_SUBSCRIPTION: Final = "{namespace,topic,subscription}"
@@ -56,15 +59,19 @@ class _Line(Generic[Source]):
     read: Callable[[Source], float | Histogram]
 
 
-def _of_topics(text: str, read: Callable[[Topic], float]) -> _Line[Series]:
-    return _Line(text, lambda series: sum(map(read, series.topics)))
+@dataclass(frozen=True, slots=True)
+class _Sum:
+    """A metric that is the sum over the topics of a series."""
+
+    text: str
+    read: Callable[[Topic], float]
 
 
-def _of_subscriptions(text: str, read: Callable[[Subscription], float]) -> _Line[Series]:
-    return _of_topics(text, lambda topic: sum(map(read, topic.subscriptions())))
+def _of_subscriptions(text: str, read: Callable[[Subscription], float]) -> _Sum:
+    return _Sum(text, lambda topic: sum(map(read, topic.subscriptions())))
 
 
-_TOPIC: Final[Mapping[str, _Line[Series]]] = {
+_TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
     "topic_publish_seconds": _Line(
         "Histogram of the time from accepting a batch until it is durable. It leaves out the wait"
         " for a rate or a quota.",
@@ -97,37 +104,35 @@ _TOPIC: Final[Mapping[str, _Line[Series]]] = {
         " that wait for a redrive.",
         lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
     ),
-    "topic_group_backlog_messages": _of_topics(
+    "topic_group_backlog_messages": _Sum(
         "Unaborted messages after the committed offsets of Kafka consumer groups.",
         lambda one: sum(group_backlogs(one).values()),
     ),
-    "topic_backlog_bytes": _of_topics(
+    "topic_backlog_bytes": _Sum(
         "Size of the backlog, as the backlog quota counts it.",
         lambda one: one.quota.status().size_bytes,
     ),
-    "topic_stored_bytes": _of_topics(
+    "topic_stored_bytes": _Sum(
         "Bytes stored, counting one copy.", lambda one: one.log.managed.size_bytes
     ),
-    "topic_offloaded_bytes": _of_topics(
+    "topic_offloaded_bytes": _Sum(
         "The part of the stored bytes that the object store has.",
         lambda one: one.log.managed.record.offloaded_bytes,
     ),
-    "topic_scheduled_messages": _of_topics(
+    "topic_scheduled_messages": _Sum(
         "Delayed messages that are not due yet.", lambda one: one.schedule.count
     ),
     "topic_loaded": _Line("Loaded topics and partitions.", lambda one: len(one.topics)),
-    "topic_subscriptions": _of_topics("Subscriptions.", lambda one: len(one.state.subscriptions)),
-    "topic_producers": _of_topics(
-        "Connected producers.", lambda one: len(one.publishing.producers)
-    ),
+    "topic_subscriptions": _Sum("Subscriptions.", lambda one: len(one.state.subscriptions)),
+    "topic_producers": _Sum("Connected producers.", lambda one: len(one.publishing.producers)),
     "topic_consumers": _of_subscriptions(
         "Connected consumers and readers.", lambda one: len(one.consumers)
     ),
-    "topic_mqtt_consumers": _of_topics(
+    "topic_mqtt_consumers": _Sum(
         "Connected MQTT clients that have a subscription.",
         lambda one: mqtt.consumers if (mqtt := one.features.get(Mqtt)) else 0,
     ),
-    "topic_throttled_producers": _of_topics(
+    "topic_throttled_producers": _Sum(
         "Producers that the publish rate slows down.",
         lambda one: len(one.publishing.throttle.throttled),
     ),
@@ -246,11 +251,20 @@ TOPIC_METRICS: Final = MetricTable(
 class TopicSnapshot:
     """The topic metrics of one scrape: the series, and the values of `TOPIC_METRICS`."""
 
-    def __init__(self, topics: Iterable[Topic], max_subscriptions: int) -> None:
+    def __init__(self) -> None:
         self.series: dict[Labels, Series] = {}
-        named: list[Subscription] = []
+        self.subscriptions: dict[Labels, Subscription] = {}
+        self.values: dict[str, Value] = {
+            name: {} for name in (*_TOPIC, _OF_KIND, _UNATTENDED_OF_KIND)
+        }
+        self._linked: list[Labels] = []
+
+    def add_loaded(self, topics: Iterable[Topic], max_subscriptions: int) -> Iterator[Metric]:
+        """Measure the loaded topics, and yield pauses."""
+        named: list[tuple[int, Subscription]] = []
         groups: list[tuple[int, Labels]] = []
         members: list[tuple[int, Labels]] = []
+        measured = 0
         for topic in topics:
             meters = topic.meters
             if meters.namespace:
@@ -259,41 +273,51 @@ class TopicSnapshot:
                     for name, count in group_members(topic).items()
                 ]
             labels = meters.namespace, meters.topic
-            self.series.setdefault(labels, Series(meters, [])).topics.append(topic)
+            self._add_topic(labels, topic)
             if meters.topic:
-                named += topic.state.subscriptions.values()
+                named += [(one.backlog_messages, one) for one in topic.state.subscriptions.values()]
                 groups += [(size, (*labels, name)) for name, size in group_backlogs(topic).items()]
-        self.subscriptions: dict[Labels, Subscription] = {
+            measured += 1 + len(topic.state.subscriptions)
+            if measured >= ITEMS_PER_PAUSE:
+                measured = 0
+                yield PAUSE
+        self.subscriptions = {
             (one.meters.namespace, one.topic_name, _subscription_label(one.name)): one
-            for one in heapq.nlargest(max_subscriptions, named, lambda one: one.backlog_messages)
+            for _, one in heapq.nlargest(max_subscriptions, named, itemgetter(0))
         }
-        self.values = _read(_TOPIC, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
+        lines = {name: line for name, line in _TOPIC.items() if isinstance(line, _Line)}
+        self.values |= _read(lines, self.series) | _read(_SUBSCRIPTION, self.subscriptions)
         self.values[_GROUP_BACKLOG] = {
             labels: size for size, labels in heapq.nlargest(max_subscriptions, groups)
         }
-        self.values |= {_OF_KIND: {}, _UNATTENDED_OF_KIND: {}}
-        for key, series in self.series.items():
-            for topic in series.topics:
-                self._add_kinds(key, topic.holds.backlogs())
         self.values[_GROUP_MEMBERS] = {
             labels: count for count, labels in heapq.nlargest(max_subscriptions, members)
         }
-        self._linked: list[Labels] = []
-        self.values |= self._replication()
+        yield from self._add_replication()
+
+    def _add_topic(self, labels: Labels, topic: Topic) -> None:
+        self.series.setdefault(labels, Series(topic.meters, [])).topics.append(topic)
+        self._add_kinds(labels, topic.holds.backlogs())
+        for name, line in _TOPIC.items():
+            if isinstance(line, _Sum):
+                self._add(name, labels, line.read(topic))
 
     def add_unloaded(
         self, topics: Iterable[tuple[str, UnloadedState]], limits: MetricLimits
-    ) -> None:
+    ) -> Iterator[Metric]:
         """Add the sizes and backlogs of unloaded topics, within the limits on series.
 
-        The largest backlogs get the topic labels that the loaded topics leave.
+        The largest backlogs get the topic labels that the loaded topics leave. It yields pauses.
         """
         topics_left = limits.topics - sum(bool(topic) for _, topic in self.series)
         subscriptions_left = limits.subscriptions - len(self.subscriptions)
         groups_left = limits.subscriptions - len(cast("Sized", self.values[_GROUP_BACKLOG]))
         namespaces = {namespace for namespace, topic in self.series if namespace and not topic}
         stored = (one for one in topics if one[1].size_bytes or one[1].backlog_messages)
-        for name, state in sorted(stored, key=lambda one: -_total_backlog(one[1])):
+        largest_first = sorted(stored, key=lambda one: -_total_backlog(one[1]))
+        for number, (name, state) in enumerate(largest_first):
+            if number % ITEMS_PER_PAUSE == 0:
+                yield PAUSE
             namespace = name.removeprefix("persistent://").rpartition("/")[0]
             groups = unloaded_group_backlogs(state)
             if (topics_left := topics_left - 1) >= 0:
@@ -326,7 +350,7 @@ class TopicSnapshot:
             self._add(_OF_KIND, (*labels, one.kind), one.messages)
             self._add(_UNATTENDED_OF_KIND, (*labels, one.kind), one.unattended_messages)
 
-    def _add(self, metric: str, labels: Labels, amount: int) -> None:
+    def _add(self, metric: str, labels: Labels, amount: float) -> None:
         series = cast("dict[Labels, float]", self.values[metric])
         series[labels] = series.get(labels, 0) + amount
 
@@ -339,13 +363,15 @@ class TopicSnapshot:
         series.update(counts.items())
         return {_DISCARDED: series}
 
-    def _replication(self) -> dict[str, Value]:
+    def _add_replication(self) -> Iterator[Metric]:
         shown = {(one.topic_name, one.name): labels for labels, one in self.subscriptions.items()}
         links: dict[Labels, list[ReplicationStats]] = {}
         origins: dict[Labels, list[int]] = {}
         lags: dict[Labels, SubscriptionLag] = {}
         for labels, series in self.series.items():
-            for topic in series.topics:
+            for number, topic in enumerate(series.topics):
+                if number % ITEMS_PER_PAUSE == 0:
+                    yield PAUSE
                 for one in topic.replication.origins():
                     origins.setdefault((*labels, one.cluster), []).append(one.complete_until_ms)
                 for link in topic.replication.peers():
@@ -356,7 +382,7 @@ class TopicSnapshot:
                         if (topic.name, lag.name) in shown
                     }
         self._linked = [(namespace, peer) for namespace, _, peer in links]
-        return _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
+        self.values |= _read(_PEER, links) | _read(_ORIGIN, origins) | _read(_LAG, lags)
 
 
 def _total_backlog(state: UnloadedState) -> int:

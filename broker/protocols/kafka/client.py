@@ -27,12 +27,15 @@ from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, TopicNotFound
+from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
 from tenants.acl_index import DESCRIBE
 
 MAX_NAME_CHARACTERS: Final = 240
 """This leaves room for the suffix of a partition."""
 MAX_CONCURRENT: Final = 64
+KEYS_PER_TURN: Final = 3
+"""How many keys each of those workers takes before it yields, since cached work never waits."""
 DESCRIBE_TIMEOUT_S: Final = 20.0
 LOAD_TIMEOUT_S: Final = 5.0
 """How long a request waits for its partitions. Their loads continue, and the client retries."""
@@ -197,11 +200,13 @@ async def concurrently(
     remaining = iter([*results])
 
     async def run() -> None:
-        for key in remaining:
+        for number, key in enumerate(remaining, 1):
             try:
                 results[key] = await work(key)
             except FAILURES as error:
                 results[key] = error
+            if number % KEYS_PER_TURN == 0 and len(results) > MAX_CONCURRENT:
+                await yield_to_loop()
 
     if results:
         with suppress(TimeoutError):

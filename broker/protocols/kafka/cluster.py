@@ -14,7 +14,7 @@ from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.protocols.kafka import errors
 from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
-from broker.protocols.kafka.codec import NOT_PROVIDED
+from broker.protocols.kafka.codec import NOT_PROVIDED, EncodedItems
 from broker.protocols.kafka.errors import FAILURES, Code, code_of, described
 from broker.protocols.kafka.messages import cluster as wire
 from broker.protocols.kafka.messages.cluster import (
@@ -32,12 +32,14 @@ from broker.protocols.kafka.rights import authorized_operations, cluster_operati
 from broker.protocols.kafka.topics import create_on_first_use
 from magnetar.errors import ConnectionFailed, ResourceExists, TopicNotFound
 from metadata.brokers import KAFKA, BrokerRegistration, listener_key
+from serverlib.in_turns import in_turns
 from tenants.kafka_replicas import replication_factor
 
 NODE_IDS: Final = 1_000_000
 GROUP_KEY, TRANSACTION_KEY = 0, 1
 BROKERS, CONTROLLERS = 1, 2
 """The types of endpoints."""
+TOPICS_PER_TURN: Final = 10
 MAX_PAGE: Final = 2_000
 """The most partitions in a response to DescribeTopicPartitions."""
 
@@ -88,12 +90,26 @@ class Cluster:
                 ]
         results += await self._described({one: one.indexes for one in found})
         nodes, controller = self._nodes()
-        response = MetadataResponse(0, nodes, client.context.cluster_id, controller, results)
         if request.with_topic_operations:
             await self._add_operations(results)
+        topics = await self._encoded(results)
+        response = MetadataResponse(0, nodes, client.context.cluster_id, controller, topics)
         if request.with_cluster_operations:
             response.operations = await cluster_operations(client)
         return response
+
+    async def _encoded(self, topics: list[TopicMetadata]) -> EncodedItems[TopicMetadata]:
+        header = self._client.header
+        encoded = EncodedItems[TopicMetadata](header.version, flexible=header.is_flexible)
+        async for topic in in_turns(topics, TOPICS_PER_TURN):
+            partitions = EncodedItems[PartitionMetadata](
+                header.version, flexible=header.is_flexible
+            )
+            async for partition in in_turns(topic.partitions):
+                partitions.add(partition)
+            topic.partitions = partitions
+            encoded.add(topic)
+        return encoded
 
     async def describe_cluster(
         self, request: wire.DescribeClusterRequest
@@ -176,16 +192,19 @@ class Cluster:
         node_ids = [one.node_id for one in nodes.values()]
         internal = await client.broker.internal_topics.among(one.name.full for one in wanted)
         results = []
-        for topic, indexes in wanted.items():
+        async for topic, indexes in in_turns(wanted.items(), TOPICS_PER_TURN):
             # Clients need the leaders even while the policies cannot be read.
             factor = 1 if isinstance(own := policies[topic], Exception) else replication_factor(own)
-            listed = [_partition(x, leaders[topic, x], nodes, node_ids, factor) for x in indexes]
+            listed = [
+                _partition(x, leaders[topic, x], nodes, node_ids, factor)
+                async for x in in_turns(indexes)
+            ]
             name, topic_id = topic.name.local, client.topic_id(topic)
             results.append(TopicMetadata(0, name, topic_id, topic.name.full in internal, listed))
         return results
 
     async def _add_operations(self, topics: Iterable[TopicMetadata]) -> None:
-        for one in topics:
+        async for one in in_turns(topics, TOPICS_PER_TURN):
             if one.name and one.error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION):
                 resource = Resource.of(self._client.name_of(one.name))
                 one.operations = await authorized_operations(self._client, resource)

@@ -112,6 +112,21 @@ class Reader:
 Parts = list[bytes | memoryview]
 
 
+class EncodedItems(list[Message]):
+    """An array whose items are encoded as they are added, so that this can take several turns."""
+
+    def __init__(self, version: int, *, flexible: bool) -> None:
+        self._version = version
+        self._flexible = flexible
+        self.parts: Parts = []
+
+    def add(self, item: Message) -> None:
+        parts: Parts = []
+        encode(item, self._version, self._flexible, parts)
+        self.parts.append(b"".join(parts))
+        self.append(item)
+
+
 class _Codec(NamedTuple):
     read: Callable[[Reader], Any]
     write: Callable[[Any, Parts], None]
@@ -212,6 +227,9 @@ def _array(item: _Codec, flexible: bool, is_nullable: bool) -> _Codec:
 
     def write(values: Sequence[Any] | None, out: Parts) -> None:
         out.append(length(-1 if values is None else len(values)))
+        if type(values) is EncodedItems:
+            out += values.parts
+            return
         for value in values or ():
             write_item(value, out)
 

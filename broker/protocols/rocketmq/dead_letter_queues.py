@@ -56,9 +56,9 @@ class DeadLetterQueues:
         return topics
 
     async def list_now(self, queue: TopicName) -> list[str]:
-        """Return the full names, without using the cache."""
+        """Return the current full names."""
         group = queue.local.removeprefix(DEAD_LETTER_PREFIX)
-        names = await self._broker.catalog.partitions_by_topic(queue.tenant, queue.namespace)
+        names = await self._broker.catalog.cached_partitions(queue.tenant, queue.namespace)
         suffix, found = f"-{group}{DEAD_SUFFIX}", {queue.full}
         for name in names:
             if name.endswith(suffix) and await self._is_of(group, name.removesuffix(suffix), names):

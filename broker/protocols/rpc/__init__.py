@@ -4,6 +4,7 @@ Modules, in reading order:
 
 - `server`: opens the ports and registers the services
 - `service`: the `Broker` service, with one handler per method
+- `lookup_service`: finds the owners of one topic or of many
 - `producer_stream`, `consumer_stream`, `replication_stream`: the bidirectional streams
 - `multiplex_call`: serves many streams and pull requests in one call
 - `topic_watch_stream`: notifies clients when topics are created or deleted

@@ -21,6 +21,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "RenewCredentials": "cluster.get",
     "Multiplex": "cluster.health",  # each stream in the call is authorized when it opens
     "Lookup": LOOKUP,
+    "LookupTopics": LOOKUP,
     "Produce": PRODUCE,
     "Consume": CONSUME,
     "Receive": CONSUME,
@@ -177,6 +178,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "ExpectTopic": "brokers.move_topic",
     "HandOffTopic": "brokers.move_topic",
     "TakeOverTopic": "brokers.move_topic",
+    "TakeOverTopics": "brokers.move_topic",
     "ListGroups": "groups.list",
     "ListCoordinatedGroups": "groups.list",
     "ListGroupLags": "groups.list",

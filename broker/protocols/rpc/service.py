@@ -14,11 +14,12 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from broker.access.rules import CONSUME, PRODUCE, REPLICATE, Resource
-from broker.api.requests import NotServing, Principal
+from broker.api.requests import Principal
 from broker.protocols.rpc.client_addresses import ClientAddresses
 from broker.protocols.rpc.connections import StreamConnections
 from broker.protocols.rpc.consumer_stream import ConsumerStream
 from broker.protocols.rpc.credentials import principal_of
+from broker.protocols.rpc.lookup_service import LookupService
 from broker.protocols.rpc.multiplex_call import MultiplexCall, SubstreamContext, as_stream
 from broker.protocols.rpc.peer_channels import OpenChannel, plain_channel
 from broker.protocols.rpc.producer_stream import ProducerStream
@@ -30,7 +31,6 @@ from broker.protocols.rpc.replication_stream import ReplicationStream
 from broker.protocols.rpc.stream_codec import (
     consume_request,
     error_of,
-    layout_message,
     produce_request,
 )
 from broker.protocols.rpc.stream_writer import Context
@@ -39,9 +39,9 @@ from broker.protocols.rpc.transaction_service import TransactionService
 from broker.service.broker import Broker
 from broker.topic.replication.receiver import replicate_request
 from magnetar import __version__
-from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, TopicMoved
+from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.listener_name import LISTENER_VARIABLE
+from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 
 PROTOCOL_VERSION = 1
@@ -58,6 +58,7 @@ FEATURES = (
     "renew-credentials",
     "transactions",
     MULTIPLEX_FEATURE,
+    LOOKUP_TOPICS_FEATURE,
 )
 
 _log = logging.getLogger(__name__)
@@ -105,6 +106,7 @@ class BrokerService:
         self._cluster_id = cluster_id
         self.relay = Relay(relays, broker.access, open_channel)
         self._connections = StreamConnections(broker)
+        self._lookups = LookupService(broker, cluster_id)
         self._pulls = PullService(broker, self.relay, self._connections)
         self._renewals = RenewalService(broker, open_channel, self._connections)
         self._redrives = RedriveService(broker, self.relay, self._renewals)
@@ -115,7 +117,8 @@ class BrokerService:
         """Return the handlers, for adding to a `grpc.aio` server."""
         methods: dict[str, Any] = {
             "Hello": grpc.unary_unary_rpc_method_handler(self._hello),
-            "Lookup": grpc.unary_unary_rpc_method_handler(self._lookup),
+            "Lookup": grpc.unary_unary_rpc_method_handler(self._lookups.lookup),
+            "LookupTopics": grpc.unary_stream_rpc_method_handler(self._lookups.lookup_topics),
             "Produce": grpc.stream_stream_rpc_method_handler(self._produce),
             "Consume": grpc.stream_stream_rpc_method_handler(self._consume),
             "Multiplex": grpc.stream_stream_rpc_method_handler(self._multiplex),
@@ -154,54 +157,6 @@ class BrokerService:
         if len(addresses) > MAX_BROKER_ADDRESSES:
             return self._broker.random.sample(addresses, k=MAX_BROKER_ADDRESSES)
         return addresses
-
-    async def _lookup(self, frame: bytes, context: Context) -> bytes:
-        addresses = ClientAddresses.of(self._broker.directory.all(), context)
-        try:
-            try:
-                request = pb.LookupRequest.FromString(frame)
-            except DecodeError as error:
-                raise InvalidFrame(f"invalid LookupRequest: {error}") from error
-            principal = await principal_of(self._broker.access, context)
-            self._check_listener(addresses.listener)
-            found = await self._broker.lookup(
-                principal,
-                request.topic,
-                addresses.inward(request.unreachable_address),
-                must_exist=request.must_exist,
-            )
-            standby = await self._broker.standby(found.topic)
-        except NotServing as error:
-            # A transport error makes the client try its next broker.
-            await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
-        except MagnetarError as error:
-            return pb.LookupReply(error=error_of(error)).SerializeToString()
-        except Exception as error:
-            _log.exception("lookup failed")
-            return pb.LookupReply(error=error_of(error)).SerializeToString()
-        addresses = ClientAddresses.of(self._broker.directory.all(), context)  # may have changed
-        address = addresses.outward(found.owner_address)
-        return pb.LookupReply(
-            owner_address=address or found.owner_address,
-            topic=found.topic,
-            relay=found.relay or address is None,
-            partitions=found.partitions,
-            here=found.here,
-            cluster_id=self._cluster_id,
-            standby=standby,
-            layout=layout_message(found.layout),
-        ).SerializeToString()
-
-    def _check_listener(self, name: str) -> None:
-        if not name or name in self._broker.settings.listeners:
-            return
-        known = {each for one in self._broker.directory.all() for each in one.listeners}
-        # A broker that knows no listeners relays: they may be in the middle of being rolled out.
-        if known and name not in known:
-            raise InvalidArgument(
-                f"no broker has the listener {name!r}; set listener_name or {LISTENER_VARIABLE} to"
-                f" one of: {', '.join(sorted(known))}"
-            )
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_PRODUCE, frames, context)

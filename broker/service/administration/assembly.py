@@ -136,9 +136,17 @@ def administration_of(
         permit=permit_policies,
         check_topic=broker.internal_topics.check_policies,
         clock=clock,
+        on_deleted=broker.parts.empty_folders.delete_soon,
     )
     links = links or PeerLinks(broker.peers, clock, broker.random, TlsSettings())
-    sharing = Sharing(store, broker.peers, links.transport, clock, broker.parts.site.level)
+    sharing = Sharing(
+        store,
+        broker.parts.metadata_cache,
+        broker.peers,
+        links.transport,
+        clock,
+        broker.parts.site.level,
+    )
     users = UserAdministration(
         store,
         broker.parts.site.level,

@@ -38,6 +38,7 @@ from broker.service.broker import Broker
 from broker.service.doctor.findings import LAGGING_S, NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
 from broker.service.doctor.loss_rules import is_suspicious
+from broker.service.doctor.server_rules import of_event_loop
 from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
@@ -53,6 +54,7 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
+from serverlib.loop_turns import PROCESS_TURNS
 
 TOPICS_PER_TURN: Final = 250
 """The number of topics to go through before yielding to the event loop."""
@@ -169,6 +171,8 @@ class LocalInspection:
             loaded, topic, self._clock.wall_ms(), MAX_SUSPECTS
         )
         found += await connection_limits_reached(self._broker, topic)
+        broker_id = self._broker.settings.broker_id
+        found += of_event_loop(f"broker {broker_id}", PROCESS_TURNS.stalling_turn_ms)
         if not topic:
             found += await store_findings(self._broker, self._store)
         return found

@@ -33,6 +33,7 @@ class Code(StrEnum):
     METADATA_UNAVAILABLE = auto()
     NO_BROKER = auto()
     BROKER_UNRESPONSIVE = auto()
+    SERVER_STALLING = auto()
     BOOKIE_DOWN = auto()
     BOOKIE_READ_ONLY = auto()
     BOOKIES_UNREACHABLE = auto()

@@ -220,6 +220,8 @@ def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
             + ("" if "operator" in running.read_only_because else _OFFLOADING),
             _to_make_writable(running),
         )
+    if running is not None:
+        yield from of_event_loop(f"bookie {bookie}", running.stalling_turn_ms)
     if running is not None and running.limbo:
         yield Finding(
             WARNING,
@@ -228,6 +230,18 @@ def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
             _FEWER_COPIES,
             "keep the other bookies running while it refills itself; its log says what is left",
             magnetar("fsck --repair"),
+        )
+
+
+def of_event_loop(server: str, stalling_turn_ms: int) -> Iterator[Finding]:
+    if stalling_turn_ms:
+        yield Finding(
+            WARNING,
+            Code.SERVER_STALLING,
+            f"{server} is stalling: a turn of its event loop took {stalling_turn_ms / 1000:.1f} s",
+            "all its requests wait during such a turn",
+            "check that it has a core of its own and does not swap, or add servers",
+            magnetar("doctor"),
         )
 
 

@@ -11,13 +11,12 @@ from broker.access.connections import ConnectionRegister
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.service.monitoring.inventory import TopicInventory
 from broker.topic.meters import Meters
-from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.clock import Clock
 from serverlib.histogram import SECONDS
+from serverlib.in_turns import in_turns
 
 INTERVAL_MS: Final = 5_000
 KEPT_MS: Final = 3_600_000
-TOPICS_PER_TURN: Final = 200
-"""The number of topics to measure before yielding to the event loop."""
 _NO_COUNTS: Final = (0,) * (len(SECONDS) + 3)
 
 
@@ -65,15 +64,13 @@ class BrokerHistory:
     async def sample(self) -> None:
         time_ms = round(self._clock.wall_ms() / INTERVAL_MS) * INTERVAL_MS
         topics, backlog, size_bytes = self._registry.all(), 0, 0
-        for name, state in self._inventory.unloaded():
+        async for name, state in in_turns([*self._inventory.unloaded()]):
             if self._registry.get(name) is None:
                 backlog += state.backlog_messages + sum(state.feature_backlogs.values())
                 size_bytes += state.size_bytes
-        for number, topic in enumerate(topics, 1):
+        async for topic in in_turns(topics):
             backlog += sum(one.messages for one in topic.holds.backlogs())
             size_bytes += topic.log.managed.size_bytes
-            if number % TOPICS_PER_TURN == 0:
-                await yield_to_loop()
         incoming, outgoing, *latencies = self._counted({one.meters for one in topics})
         now_s = self._clock.monotonic_s()
         elapsed_s, self._sampled_s = max(now_s - self._sampled_s, 1.0), now_s

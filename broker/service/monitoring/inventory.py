@@ -6,6 +6,7 @@ record, and reports the topic's size and backlogs while it is unloaded. The watc
     the list of tenants ─▶ tenants ─▶ namespaces ─▶ topics ─▶ partitions
 
 A node is read again when its watch fires. Reads are paced, so a cluster at rest causes none.
+The names come from the cache, so nothing is listed when a broker joins or leaves.
 """
 
 from __future__ import annotations
@@ -22,19 +23,25 @@ from typing import Final
 from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
 from magnetar.errors import MagnetarError, MetadataError, NotFound
-from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
-from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from metadata.cached import CachedStore
+from metadata.partitioned_topics import (
+    AnyTopicRecord,
+    PartitionedTopicRecord,
+    PartitionedTopicRepository,
+)
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topic_generations import TopicGenerations
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
+from serverlib.in_turns import in_turns
 
 READS_AT_ONCE: Final = 32
-NAMES_PER_TURN: Final = 500
-"""The number of names to hash before yielding to the event loop."""
+LISTINGS_AT_ONCE: Final = 8
+"""How many of those reads may list a namespace, which takes a request for each bucket."""
 LISTING_PAUSE_FACTOR: Final = 20
 """After listing a namespace, the next listing waits this many times as long as that one took."""
 RELIST_S: Final = 600.0
@@ -72,12 +79,14 @@ class _Node:
     removed: bool = False
     timer: asyncio.TimerHandle | None = None
     not_before_s: float = 0.0
+    has_fired: bool = False
 
 
 class TopicInventory:
     def __init__(
         self,
         store: MetadataStore,
+        cache: CachedStore,
         directory: BrokerDirectory,
         broker_id: str,
         clock: Clock,
@@ -89,6 +98,9 @@ class TopicInventory:
         self._generations = TopicGenerations(store)
         self._topics = TopicRepository(store)
         self._records = PartitionedTopicRepository(store)
+        self._cache = cache
+        self._cached_topics = TopicRepository(cache)
+        self._cached_records = PartitionedTopicRepository(cache)
         self._directory = directory
         self._broker_id = broker_id
         self._clock = clock
@@ -139,7 +151,7 @@ class TopicInventory:
                 # A watch fires when it is set. The pause lets it do so before the first read.
                 for node in [*islice(self._unwatched, READS_AT_ONCE)]:
                     del self._unwatched[node]
-                    node.cancel = node.watch(partial(self._changed, node))
+                    node.cancel = node.watch(partial(self._fired, node))
                     self._stale[node] = None
                 if self._stale and self._is_busy():
                     await self._clock.sleep(BUSY_PAUSE_S)
@@ -156,6 +168,8 @@ class TopicInventory:
 
     async def _read_some(self) -> None:
         some = [*islice(self._stale, READS_AT_ONCE)]
+        for node in [node for node in some if node.read == self._read_topics][LISTINGS_AT_ONCE:]:
+            some.remove(node)
         for node in some:
             del self._stale[node]
         await asyncio.gather(*map(self._read, some))
@@ -169,6 +183,10 @@ class TopicInventory:
         except MagnetarError as error:
             _log.warning("%s is missing from the lists of topics: %s", node.name, error)
         self._unread.discard(node)
+
+    def _fired(self, node: _Node) -> None:
+        node.has_fired = True
+        self._changed(node)
 
     def _changed(self, node: _Node) -> None:
         if (wait_s := node.not_before_s - self._clock.monotonic_s()) > 0:
@@ -253,16 +271,17 @@ class TopicInventory:
         self._set_children(tenant, await self._namespaces.list(tenant.name), namespace)
 
     async def _read_topics(self, namespace: _Node) -> None:
+        if namespace.has_fired:
+            namespace.has_fired = False
+            await self._cache.catch_up()
         begun_s = self._clock.monotonic_s()
-        names = await self._topics.list(*namespace.name.split("/"))
+        names = await self._cached_topics.list(*namespace.name.split("/"))
         listed, mine = {*names}, []
-        for number, name in enumerate(names, 1):
+        async for name in in_turns(names):
             if name.rpartition("-partition-")[0] not in listed or _is_whole_topic(name):
                 chosen = preferred(name, self._directory.all())
                 if chosen is not None and chosen.broker_id == self._broker_id:
                     mine.append(name)
-            if number % NAMES_PER_TURN == 0:
-                await yield_to_loop()
         self._set_children(namespace, mine, self._topic_node)
         now_s = self._clock.monotonic_s()
         namespace.not_before_s = now_s + min((now_s - begun_s) * LISTING_PAUSE_FACTOR, RELIST_S)
@@ -271,9 +290,16 @@ class TopicInventory:
     def _topic_node(self, name: str) -> _Node:
         return _Node(name, partial(self._topics.watch, name), self._read_topic)
 
+    async def _record(self, node: _Node) -> AnyTopicRecord:
+        """Read a record. The first read fills the cache, which saves the scanners theirs."""
+        if node in self._unread:
+            with suppress(NotFound):  # the cache may not have seen its creation yet
+                return await self._cached_records.read(node.name)
+        return await self._records.read(node.name)
+
     async def _read_topic(self, node: _Node) -> None:
         try:
-            record = await self._records.read(node.name)
+            record = await self._record(node)
             if isinstance(record, TopicRecord) and record.pages and not record.unloaded:
                 record, _ = await self._topics.get(node.name)
         except NotFound:

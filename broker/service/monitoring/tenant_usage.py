@@ -1,6 +1,6 @@
 """Measures the tenants that have limits, and divides their rates among the brokers.
 
-Each second, a broker writes its part of the usage to the metadata and reads the other brokers'.
+Each second, a broker writes its part of the usage and reads the other brokers', if they changed.
 Storage is the sum of two parts that do not overlap: the sizes in topics' records, which the
 inventory follows whether or not a topic is loaded, and the open ledgers, which only owners know.
 """
@@ -113,13 +113,16 @@ class TenantUsageExchange:
 
     async def run(self) -> None:
         """Exchange reports until cancelled. Without limits, this does nothing."""
-        while True:
-            self._limits_changed.clear()
-            if self._limits.limited or self._own:
-                await self.exchange()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S if self._limits.limited else None):
-                    await self._limits_changed.wait()
+        try:
+            while True:
+                self._limits_changed.clear()
+                if self._limits.limited or self._own:
+                    await self.exchange()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL_S if self._limits.limited else None):
+                        await self._limits_changed.wait()
+        finally:
+            self._reports.clear_cache()
 
     async def exchange(self) -> None:
         """Measure, write and read once. During an outage, the others' last reports stay in use."""

@@ -56,6 +56,8 @@ class MemoryState:
     """A state log that stores nothing."""
 
     size_bytes = 0
+    replay_cost = 0
+    recovered_snapshot_cost = 0
     blocked_reason: str | None = None
 
     def __init__(self, log: MemoryLog) -> None:
@@ -71,6 +73,9 @@ class MemoryState:
         error = self._log.error
         done = Position(LedgerId(0), EntryId(self._written)) if error is None else error
         asyncio.get_running_loop().call_soon(on_done, done)
+
+    def append_snapshot(self, records: Sequence[bytes]) -> None:
+        """Do nothing, because no state is stored."""
 
     async def compact(self, snapshot_records: Sequence[bytes]) -> None:
         """Do nothing, because no state is stored."""

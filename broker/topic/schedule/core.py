@@ -171,6 +171,7 @@ class ScheduleCore:
         self._heap: list[tuple[int, int, int, Source]] = []
         self._ties = count()
         self._active = Memtable()
+        self.unflushed_records = 0
         self._frozen: Memtable | None = None
         self._frozen_sequence = 0
         self._held_back_ms = 0
@@ -297,6 +298,7 @@ class ScheduleCore:
 
     def stored(self, ledger_id: int, entry_id: int) -> None:
         """Apply the oldest record in flight, which is now durable at this position."""
+        self.unflushed_records += 1
         match self._in_flight.pop():
             case _Admitted(batch):
                 self.stored_sequence = batch.first_sequence + batch.count
@@ -525,6 +527,11 @@ class ScheduleCore:
         return sum(table.size_bytes for table in self._tables) + self.history.size_bytes
 
     @property
+    def obsolete_records(self) -> int:
+        """The number of records that a recovery would replay, but that have no pending message."""
+        return self.unflushed_records - len(self._active.batches)
+
+    @property
     def _tables(self) -> tuple[Memtable, ...]:
         return (self._active,) if self._frozen is None else (self._active, self._frozen)
 
@@ -541,6 +548,7 @@ class ScheduleCore:
         """
         assert self._frozen is None, "a memtable is already frozen"
         self._frozen, self._active = self._active, Memtable()
+        self.unflushed_records = 0
         self._frozen.take_snapshot()
         self._frozen.drop_tombstones(self.logged)
         self._frozen_sequence = self.stored_sequence
@@ -643,6 +651,7 @@ class ScheduleCore:
         Records must be replayed in order. If the record contains a batch, `deliver_at_ms` has the
         delivery times of the batch's messages.
         """
+        self.unflushed_records += 1
         place = ledger_id, entry_id
         match record:
             case BatchScheduled(head, batch):

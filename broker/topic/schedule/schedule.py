@@ -43,8 +43,10 @@ from broker.topic.schedule.runs.due import Due
 from broker.topic.schedule.runs.reader import RunReader
 from broker.topic.state.replication_state import Copied, ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
+from ledger.load_admission import before_replay
 from ledger.position import Position
 from ledger.schedule_runs import Covered
+from ledger.state_snapshot import NEW_LEDGER_FACTOR, replay_cost
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, gather, parse_header
 from magnetar.errors import LedgerClosed, LedgerError, LedgerNotFound, MagnetarError, NotOwner
@@ -173,6 +175,7 @@ class Schedule:
             core.resume_run(run)
         after = min(covered.record, self._positions.position)
         while entries := await self._store.read_after(after, REPLAY_ENTRIES, REPLAY_BYTES):
+            await before_replay(replay_cost([entry.body for entry in entries]))
             for entry in entries:
                 after = entry.position
                 self._replay(after, decode_schedule_record(entry.body), after > covered.record)
@@ -472,7 +475,11 @@ class Schedule:
         await self._compactor.compact()
         pending_bytes = self.core.memory_bytes
         enough_bytes = self._limits.schedule_ledger_bytes + 2 * pending_bytes
-        if pending_bytes and self._store.size_bytes > enough_bytes:
+        min_records = NEW_LEDGER_FACTOR * self._limits.state_snapshot_records
+        is_slow_to_load = self.core.obsolete_records > max(
+            min_records, self.core.unflushed_records // 2
+        )
+        if pending_bytes and (is_slow_to_load or self._store.size_bytes > enough_bytes):
             self.reduce()
         await self.free()
         if not self.core.count and self.core.memory_bytes:

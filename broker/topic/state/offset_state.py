@@ -54,10 +54,14 @@ class OffsetState:
 
     def mark(self, end_ordinal: int) -> TimeMarked | None:
         """Add a mark at the end of the log and return it, unless it is not needed."""
+        if (mark := self._next_mark(end_ordinal)) is not None:
+            self._add(mark)
+        return mark
+
+    def _next_mark(self, end_ordinal: int) -> TimeMarked | None:
         if not self.is_indexed or (self._marks and self._marks[-1].ordinal == end_ordinal):
             return None
-        self._add(mark := TimeMarked(end_ordinal, self.latest_ms))
-        return mark
+        return TimeMarked(end_ordinal, self.latest_ms)
 
     def search_from(self, time_ms: int) -> int:
         """Return an ordinal below which all timestamps are earlier than `time_ms`."""
@@ -89,7 +93,9 @@ class OffsetState:
                 self._add(record)
 
     def snapshot(self, end_ordinal: int) -> Iterator[OffsetRecord]:
-        self.mark(end_ordinal)
         if self.start:
             yield StartMoved(self.start)
         yield from self._marks
+        # It is not added: if the snapshot is discarded, the next checkpoint must write it.
+        if (mark := self._next_mark(end_ordinal)) is not None:
+            yield mark

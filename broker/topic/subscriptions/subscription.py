@@ -244,7 +244,9 @@ class Subscription:
         self._start = asyncio.Lock()
         self._started = False
         self.deleted = False
-        """Whether deletion has begun. If so, state snapshots must omit the subscription."""
+        """Whether deletion has begun."""
+        self.is_deletion_appended = False
+        """Whether its deletion was appended to the state ledger, so that snapshots must omit it."""
         self._closed = False
         self._recalled = False
         self.dead_lettered_messages = 0

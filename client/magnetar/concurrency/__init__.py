@@ -4,6 +4,7 @@
 - `opening`: a coroutine wrapper that reports a forgotten `await`.
 - `together`: runs coroutines concurrently and waits for all of them to end.
 - `shared_calls`: lets concurrent callers share one call.
+- `batched_calls`: sends the requests of concurrent callers in one call.
 - `shielded`: lets work continue when its caller is cancelled.
 - `soft_limit`: limits concurrent work, but not beyond a time.
 - `waiters`: lets tasks wait until another task wakes them.

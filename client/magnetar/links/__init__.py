@@ -2,6 +2,7 @@
 
 - `service_url`: parses `magnetar://` URLs.
 - `connection`: finds the owner of a topic and opens streams to it.
+- `lookup_calls`: sends concurrent lookups to a broker in one call.
 - `stream`: a stream of frames, and the translation of gRPC's errors.
 - `multiplexing`: lets the producers and consumers of one broker share a gRPC call.
 - `channels`: the pool of gRPC channels.

@@ -42,6 +42,7 @@ from magnetar.links.backoff import Backoff
 from magnetar.links.channels import Channels, is_ready
 from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.known_brokers import KnownBrokers
+from magnetar.links.lookup_calls import LookupCalls, Route
 from magnetar.links.multiplexing import MultiplexedCalls, NotMultiplexed
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
@@ -66,6 +67,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
+from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
@@ -78,6 +80,10 @@ REFUSED_S = 1.0
 """How long every lookup reports a broker that refused a connection. This saves a second lookup."""
 MIN_LOOKUP_TIMEOUT_S = 2.0
 """The minimum timeout of a lookup. The broker may have to take over the topic first."""
+MAX_LOAD_WAIT_S = 30.0
+"""The timeout for opening a stream at a broker that has said that it is loading the topic."""
+LOOKUP = SERVICE + "Lookup"
+LOOKUP_TOPICS = SERVICE + "LookupTopics"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
 WATCH_TOPICS = SERVICE + "WatchTopics"
@@ -231,6 +237,9 @@ class Connections:
         self._relayed_owners = RelayedOwners(clock)
         self._met_through_proxy = Recent(clock, lifetime_s=math.inf, capacity=MAX_REMEMBERED)
         self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
+        self._lookup_calls = LookupCalls(
+            clock, call_lookup=self._call_lookup, start_lookup_topics=self._start_lookup_topics
+        )
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
         self._renewals = Renewals(clock, self._credentials, self._renew)
@@ -367,17 +376,22 @@ class Connections:
         while True:
             owner = via = ""
             waiting = relay_left_out = False
+            is_loading = False
+            stream = None
             try:
                 if moved_to and moved_to not in self._relayed_owners:
                     found, moved_to = Owner(moved_to, via, relay=False), ""
                 else:
+                    queued_s = self.clock.monotonic_s()
                     async with (
                         asyncio.timeout(attempts.left_s),
                         self._lookups.permit(),
                         asyncio.timeout(attempts.limit_s(attempt_s)),
                     ):
-                        via, reply = await self._find_owner(topic, unreachable, must_exist)
+                        reported = unreachable or self._refused_since(queued_s)
+                        via, reply = await self._find_owner(topic, reported, must_exist)
                     found = _owner(via, reply)
+                    is_loading = reply.loading
                 owner = found.address
                 async with asyncio.timeout(attempts.limit_s(attempt_s)) as attempt:
                     cluster = self.sites.cluster_of(topic)
@@ -389,6 +403,9 @@ class Connections:
                         stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
+                    if is_loading:  # another attempt would only wait for the same load
+                        load_s = attempts.limit_s(max(attempt_s, MAX_LOAD_WAIT_S))
+                        attempt.reschedule(asyncio.get_running_loop().time() + load_s)
                     while not await self._read_opening(stream, opened):
                         if (
                             waiting
@@ -407,7 +424,9 @@ class Connections:
                 if isinstance(failure, NotOwner | NotMultiplexed):
                     continue
             reported_before, unreachable = unreachable, ""
-            if isinstance(failure, LinkLost | OperationTimeout) and owner != via:
+            # To report an owner that is only slow would get all its streams relayed.
+            is_slow = isinstance(failure, OperationTimeout) and stream and stream.broker_was_heard
+            if isinstance(failure, LinkLost | OperationTimeout) and owner != via and not is_slow:
                 unreachable = owner
             if owner and isinstance(failure, LinkLost | OperationTimeout):
                 self.failed(owner, failure)
@@ -417,6 +436,14 @@ class Connections:
             await attempts.failed(
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
+
+    def _refused_since(self, queued_s: float) -> str:
+        """Return a broker that refused a connection while a lookup waited for its permit, or "".
+
+        Without LookupTopics, that wait includes loads, and the broker may have been back for long.
+        """
+        is_recent = queued_s < self._refused_until_s and bool(self._lookup_calls.addresses)
+        return self._refused_address if is_recent else ""
 
     def _may_multiplex(self, owner: Owner) -> bool:
         """Return whether a stream to this owner can share a call with other streams.
@@ -675,14 +702,11 @@ class Connections:
                 continue
             try:
                 async with self.any_broker(listed) as (address, channel):
-                    frame = await self._call(
-                        channel, address, "Lookup", request.SerializeToString()
-                    )
+                    reply = await self._send_lookup(channel, address, request)
             except (LinkLost, OperationTimeout) as error:
                 failure = error
                 continue
             self.next_seed = seed
-            reply = pb.LookupReply.FromString(frame)
             if reply.HasField("error"):
                 failure = to_exception(reply.error)
                 if isinstance(failure, ConnectionFailed):  # another broker may be healthy
@@ -696,6 +720,41 @@ class Connections:
             self.brokers.responded(address)
             return address, reply
         raise failure
+
+    async def _send_lookup(
+        self, channel: grpc.aio.Channel, address: str, request: pb.LookupRequest
+    ) -> pb.LookupReply:
+        with self._channels.call(channel):
+            route = Route(
+                channel=channel,
+                address=address,
+                authorization=await header_of(self.settings.authentication),
+                request_id=request_id.current(),
+            )
+            try:
+                return await self._lookup_calls.look_up(route, request)
+            except (LinkLost, OperationTimeout):
+                self._cluster_ids.pop(channel, None)
+                raise
+
+    async def _call_lookup(self, route: Route, frame: bytes) -> bytes:
+        return await self._invoke(
+            route.channel,
+            route.address,
+            LOOKUP,
+            frame,
+            self._lookup_timeout_s(),
+            route.authorization,
+        )
+
+    def _start_lookup_topics(self, route: Route, frame: bytes) -> Stream:
+        def begin(**more: Any) -> Any:
+            method: Any = route.channel.unary_stream(LOOKUP_TOPICS)
+            return method(frame, timeout=self._lookup_timeout_s(), **more)
+
+        metadata = self._metadata(route.address, LOOKUP_TOPICS, route.authorization)
+        call = self._start_call(route.channel, route.address, begin, metadata)
+        return Stream(call, route.address, route.channel)
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -766,14 +825,25 @@ class Connections:
         call.
         """
         _check_size(request)
+        with self._channels.call(channel):
+            if header is None:
+                header = await header_of(self.settings.authentication)
+            return await self._invoke(channel, address, method, request, timeout_s, header)
+
+    async def _invoke(
+        self,
+        channel: grpc.aio.Channel,
+        address: str,
+        method: str,
+        request: bytes,
+        timeout_s: float,
+        header: str,
+    ) -> bytes:
         try:
             call: Any = channel.unary_unary(method)
-            with self._channels.call(channel):
-                if header is None:
-                    header = await header_of(self.settings.authentication)
-                reply: bytes = await call(
-                    request, timeout=timeout_s, metadata=self._metadata(address, method, header)
-                )
+            reply: bytes = await call(
+                request, timeout=timeout_s, metadata=self._metadata(address, method, header)
+            )
             return reply
         except grpc.aio.AioRpcError as error:
             self._cluster_ids.pop(channel, None)
@@ -903,6 +973,8 @@ class Connections:
             self._reached_broker = True
             if MULTIPLEX_FEATURE in hello.features:
                 self._multiplexed.addresses.add(address)
+            if LOOKUP_TOPICS_FEATURE in hello.features:
+                self._lookup_calls.addresses.add(address)
             if address == self._refused_address:
                 self._refused_until_s = 0.0
         except WrongPort as error:

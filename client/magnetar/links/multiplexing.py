@@ -42,6 +42,10 @@ class MultiplexedStream(Stream):
         self.substream = substream
         self._call_frames_at_opening = call.stream.frames_read
 
+    @property
+    def broker_was_heard(self) -> bool:
+        return bool(self._call.stream.frames_read != self._call_frames_at_opening)
+
     async def write(self, frame: bytes) -> None:
         await self.substream.write(frame)
 
@@ -63,7 +67,7 @@ class MultiplexedStream(Stream):
         await super().read_forever(handle)
 
     def close(self) -> None:
-        if self._call.stream.frames_read == self._call_frames_at_opening:
+        if not self.broker_was_heard:
             self._call.responsive = False
         self.substream.close()
 

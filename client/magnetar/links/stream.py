@@ -124,6 +124,11 @@ class Stream:
     def ended(self) -> bool:
         return bool(self._call.done())
 
+    @property
+    def broker_was_heard(self) -> bool:
+        """Whether the stream's gRPC call has received any frame since the stream was opened."""
+        return self.frames_read > 0
+
     async def broker_responds(self, within_s: float) -> bool:
         """Return whether the broker responds to a separate call on the same connection."""
         return await responds(self._channel, within_s)

@@ -7,6 +7,7 @@ Its schema is in `proto/magnetar/wire`.
 - `messaging_pb2`, `messaging_pb2_grpc`: generated from `messaging.proto`, for other languages.
 - `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `multiplex`: many streams in one call, each with its own flow control.
+- `lookup_topics`: the feature name and the limit of the call that looks up many topics.
 - `errors`: converts between exceptions and wire errors.
 - `schemas`: converts schemas to and from their messages.
 - `options`: gRPC options of clients and servers.

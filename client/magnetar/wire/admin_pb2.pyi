@@ -7663,6 +7663,65 @@ class MoveTopicRequest(_message.Message):
 Global___MoveTopicRequest: _TypeAlias = MoveTopicRequest  # noqa: Y015
 
 @_typing.final
+class TakeOverTopicsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.str
+    """The broker that must execute the call."""
+    owner_address: _builtins.str
+    """The registered address of the unreachable owner."""
+    forwarded: _builtins.bool
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The full names."""
+
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.str = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        owner_address: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "forwarded", b"forwarded", "owner_address", b"owner_address", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TakeOverTopicsRequest: _TypeAlias = TakeOverTopicsRequest  # noqa: Y015
+
+@_typing.final
+class TakeOverTopicsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those that the broker has, or has started to take."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TakeOverTopicsReply: _TypeAlias = TakeOverTopicsReply  # noqa: Y015
+
+@_typing.final
 class TakeOverTopicRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -739,6 +739,11 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.TakeOverTopics = channel.unary_unary(
+                '/magnetar.v1.Admin/TakeOverTopics',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsReply.FromString,
+                _registered_method=True)
         self.ListGroups = channel.unary_unary(
                 '/magnetar.v1.Admin/ListGroups',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListGroupsRequest.SerializeToString,
@@ -1769,6 +1774,13 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TakeOverTopics(self, request, context):
+        """Between brokers. Like TakeOverTopic, for many topics of one owner.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListGroups(self, request, context):
         """Lists Kafka's consumer groups and share groups, without loading a topic.
         """
@@ -2632,6 +2644,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TakeOverTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'TakeOverTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeOverTopics,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsReply.SerializeToString,
             ),
             'ListGroups': grpc.unary_unary_rpc_method_handler(
                     servicer.ListGroups,
@@ -6561,6 +6578,33 @@ class Admin:
             '/magnetar.v1.Admin/TakeOverTopic',
             magnetar_dot_wire_dot_admin__pb2.TakeOverTopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TakeOverTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/TakeOverTopics',
+            magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TakeOverTopicsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -238,6 +238,8 @@ class AdminStub:
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    TakeOverTopics: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicsRequest, _admin_pb2.TakeOverTopicsReply]
+    """Between brokers. Like TakeOverTopic, for many topics of one owner."""
     ListGroups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]
     """Lists Kafka's consumer groups and share groups, without loading a topic."""
     GetGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.GetGroupReply]
@@ -481,6 +483,8 @@ class AdminAsyncStub(AdminStub):
     """Between brokers. The leader asks a topic's owner to move it."""
     TakeOverTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+    TakeOverTopics: _aio.UnaryUnaryMultiCallable[_admin_pb2.TakeOverTopicsRequest, _admin_pb2.TakeOverTopicsReply]  # type: ignore[assignment]
+    """Between brokers. Like TakeOverTopic, for many topics of one owner."""
     ListGroups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListGroupsRequest, _admin_pb2.ListGroupsReply]  # type: ignore[assignment]
     """Lists Kafka's consumer groups and share groups, without loading a topic."""
     GetGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GroupRequest, _admin_pb2.GetGroupReply]  # type: ignore[assignment]
@@ -1567,6 +1571,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
         """Between brokers. The broker starts to take a topic over, if it cannot reach the owner either."""
+
+    @_abc_1.abstractmethod
+    def TakeOverTopics(
+        self,
+        request: _admin_pb2.TakeOverTopicsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TakeOverTopicsReply, _abc.Awaitable[_admin_pb2.TakeOverTopicsReply]]:
+        """Between brokers. Like TakeOverTopic, for many topics of one owner."""
 
     @_abc_1.abstractmethod
     def ListGroups(

@@ -325,6 +325,7 @@ class LookupReply(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     STANDBY_FIELD_NUMBER: _builtins.int
     LAYOUT_FIELD_NUMBER: _builtins.int
+    LOADING_FIELD_NUMBER: _builtins.int
     owner_address: _builtins.str
     """The owner's gRPC address, as host:port."""
     topic: _builtins.str
@@ -345,6 +346,8 @@ class LookupReply(_message.Message):
     """If not empty, the reason why this site refuses the topic's producers. A client that knows other
     sites tries them next.
     """
+    loading: _builtins.bool
+    """The owner is loading the topic, perhaps after many others. A stream opens when that is done."""
     @_builtins.property
     def error(self) -> Global___Error: ...
     @_builtins.property
@@ -363,14 +366,86 @@ class LookupReply(_message.Message):
         cluster_id: _builtins.str = ...,
         standby: _builtins.str = ...,
         layout: Global___Layout | None = ...,
+        loading: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "layout", b"layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "here", b"here", "layout", b"layout", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "standby", b"standby", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "error", b"error", "here", b"here", "layout", b"layout", "loading", b"loading", "owner_address", b"owner_address", "partitions", b"partitions", "relay", b"relay", "standby", b"standby", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LookupReply: _TypeAlias = LookupReply  # noqa: Y015
+
+@_typing.final
+class LookupTopicsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOOKUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def lookups(self) -> _containers.RepeatedCompositeFieldContainer[Global___LookupRequest]:
+        """At most 128. Each is authorized on its own."""
+
+    def __init__(
+        self,
+        *,
+        lookups: _abc.Iterable[Global___LookupRequest] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lookups", b"lookups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LookupTopicsRequest: _TypeAlias = LookupTopicsRequest  # noqa: Y015
+
+@_typing.final
+class LookupTopicsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class RepliesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___LookupReply: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___LookupReply | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    REPLIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> Global___Error:
+        """The whole request was refused. Ends the stream."""
+
+    @_builtins.property
+    def replies(self) -> _containers.MessageMap[_builtins.int, Global___LookupReply]:
+        """By the index in LookupTopicsRequest.lookups."""
+
+    def __init__(
+        self,
+        *,
+        error: Global___Error | None = ...,
+        replies: _abc.Mapping[_builtins.int, Global___LookupReply] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "replies", b"replies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LookupTopicsReply: _TypeAlias = LookupTopicsReply  # noqa: Y015
 
 @_typing.final
 class Layout(_message.Message):

@@ -44,6 +44,11 @@ class BrokerStub:
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.LookupRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_broker__pb2.LookupReply.FromString,
                 _registered_method=True)
+        self.LookupTopics = channel.unary_stream(
+                '/magnetar.v1.Broker/LookupTopics',
+                request_serializer=magnetar_dot_wire_dot_broker__pb2.LookupTopicsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_broker__pb2.LookupTopicsReply.FromString,
+                _registered_method=True)
         self.Produce = channel.stream_stream(
                 '/magnetar.v1.Broker/Produce',
                 request_serializer=magnetar_dot_wire_dot_broker__pb2.ProduceRequest.SerializeToString,
@@ -123,6 +128,14 @@ class BrokerServicer:
 
     def Lookup(self, request, context):
         """Returns the broker that owns a topic. Creates the topic if the policies allow it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LookupTopics(self, request, context):
+        """Looks up many topics, and streams each reply when it is known. Unlike Lookup, it does not wait
+        for a topic to load. Requires the feature "lookup-topics".
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -232,6 +245,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.Lookup,
                     request_deserializer=magnetar_dot_wire_dot_broker__pb2.LookupRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_broker__pb2.LookupReply.SerializeToString,
+            ),
+            'LookupTopics': grpc.unary_stream_rpc_method_handler(
+                    servicer.LookupTopics,
+                    request_deserializer=magnetar_dot_wire_dot_broker__pb2.LookupTopicsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_broker__pb2.LookupTopicsReply.SerializeToString,
             ),
             'Produce': grpc.stream_stream_rpc_method_handler(
                     servicer.Produce,
@@ -353,6 +371,33 @@ class Broker:
             '/magnetar.v1.Broker/Lookup',
             magnetar_dot_wire_dot_broker__pb2.LookupRequest.SerializeToString,
             magnetar_dot_wire_dot_broker__pb2.LookupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def LookupTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/magnetar.v1.Broker/LookupTopics',
+            magnetar_dot_wire_dot_broker__pb2.LookupTopicsRequest.SerializeToString,
+            magnetar_dot_wire_dot_broker__pb2.LookupTopicsReply.FromString,
             options,
             channel_credentials,
             insecure,

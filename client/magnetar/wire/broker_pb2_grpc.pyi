@@ -39,6 +39,10 @@ class BrokerStub:
     """Returns the broker's version, features and identity. Also serves as a probe."""
     Lookup: _grpc.UnaryUnaryMultiCallable[_broker_pb2.LookupRequest, _broker_pb2.LookupReply]
     """Returns the broker that owns a topic. Creates the topic if the policies allow it."""
+    LookupTopics: _grpc.UnaryStreamMultiCallable[_broker_pb2.LookupTopicsRequest, _broker_pb2.LookupTopicsReply]
+    """Looks up many topics, and streams each reply when it is known. Unlike Lookup, it does not wait
+    for a topic to load. Requires the feature "lookup-topics".
+    """
     Produce: _grpc.StreamStreamMultiCallable[_broker_pb2.ProduceRequest, _broker_pb2.ProduceReply]
     """One stream per producer. The first frame opens the producer, and later ones carry batches."""
     Consume: _grpc.StreamStreamMultiCallable[_broker_pb2.ConsumeRequest, _broker_pb2.ConsumeReply]
@@ -75,6 +79,10 @@ class BrokerAsyncStub(BrokerStub):
     """Returns the broker's version, features and identity. Also serves as a probe."""
     Lookup: _aio.UnaryUnaryMultiCallable[_broker_pb2.LookupRequest, _broker_pb2.LookupReply]  # type: ignore[assignment]
     """Returns the broker that owns a topic. Creates the topic if the policies allow it."""
+    LookupTopics: _aio.UnaryStreamMultiCallable[_broker_pb2.LookupTopicsRequest, _broker_pb2.LookupTopicsReply]  # type: ignore[assignment]
+    """Looks up many topics, and streams each reply when it is known. Unlike Lookup, it does not wait
+    for a topic to load. Requires the feature "lookup-topics".
+    """
     Produce: _aio.StreamStreamMultiCallable[_broker_pb2.ProduceRequest, _broker_pb2.ProduceReply]  # type: ignore[assignment]
     """One stream per producer. The first frame opens the producer, and later ones carry batches."""
     Consume: _aio.StreamStreamMultiCallable[_broker_pb2.ConsumeRequest, _broker_pb2.ConsumeReply]  # type: ignore[assignment]
@@ -120,6 +128,16 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.LookupReply, _abc.Awaitable[_broker_pb2.LookupReply]]:
         """Returns the broker that owns a topic. Creates the topic if the policies allow it."""
+
+    @_abc_1.abstractmethod
+    def LookupTopics(
+        self,
+        request: _broker_pb2.LookupTopicsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_broker_pb2.LookupTopicsReply], _abc.AsyncIterator[_broker_pb2.LookupTopicsReply]]:
+        """Looks up many topics, and streams each reply when it is known. Unlike Lookup, it does not wait
+        for a topic to load. Requires the feature "lookup-topics".
+        """
 
     @_abc_1.abstractmethod
     def Produce(

@@ -102,6 +102,8 @@ async def test_a_returning_bookie_fetches_the_end_of_an_unmarked_ledger(world, p
     ledger = await written(world)
     for entry in (7, 8, 9):
         del entries_on(world, "a", ledger)[entry]
+    await bookie.fill(7, ledger=ledger.ledger_id)
+    await bookie.indexed()
 
     await Rejoining("a", bookie.storage, parts).catch_up()
 

@@ -23,7 +23,7 @@ from broker.protocols.http.rabbitmq.routes import ROUTES as RABBITMQ_ROUTES
 from broker.protocols.http.rest.routes import ROUTES
 from broker.protocols.rpc.operations import OPERATIONS
 from magnetar.errors import InvalidArgument
-from magnetar.links.connection import MULTIPLEX
+from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
 from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare
@@ -117,7 +117,7 @@ async def test_every_rpc(node: BrokerNode) -> None:
         for module in (broker_pb2, admin_pb2)
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
-        if method.name not in ("Hello", "Multiplex")
+        if method.name not in ("Hello", "Multiplex", "LookupTopics")
     ]
     async with grpc.aio.insecure_channel(str(node.address)) as channel:
         for method, role, tenant in product(methods, ROLES, ("shop", "other")):
@@ -130,6 +130,28 @@ async def test_every_rpc(node: BrokerNode) -> None:
                 assert error.message == f"permitted {operation}", case
             else:
                 assert error.code == broker_pb2.UNAUTHORIZED, case
+
+
+async def test_every_topic_of_a_lookup(node: BrokerNode) -> None:
+    tenants = ("shop", "other")
+    request = broker_pb2.LookupTopicsRequest(
+        lookups=[broker_pb2.LookupRequest(topic=f"{tenant}/sales/orders") for tenant in tenants]
+    )
+    operation = OPERATIONS["LookupTopics"]
+    async with grpc.aio.insecure_channel(str(node.address)) as channel:
+        look_up = channel.unary_stream(LOOKUP_TOPICS)
+        for role in ROLES:
+            call = look_up(request.SerializeToString(), metadata=(*headers(role).items(),))
+            merged = broker_pb2.LookupTopicsReply.FromString(
+                b"".join([frame async for frame in call])
+            )
+
+            for index, tenant in enumerate(tenants):
+                error = merged.replies[index].error
+                if expected(role, operation, tenant == "shop"):
+                    assert error.message == f"permitted {operation}", (role, tenant)
+                else:
+                    assert error.code == broker_pb2.UNAUTHORIZED, (role, tenant)
 
 
 async def test_every_multiplexed_stream(node: BrokerNode) -> None:

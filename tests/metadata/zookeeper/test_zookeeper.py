@@ -20,9 +20,10 @@ from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
+from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.open import open_store
 from metadata.store import ABSENT, MAX_VALUE_BYTES, Guard, Record, SessionState
-from metadata.zookeeper.kazoo_requests import MultiRead
+from metadata.zookeeper.kazoo_requests import MultiRead, RemoveWatches
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import Signal, States
@@ -460,3 +461,56 @@ async def test_a_write_that_is_cancelled_while_it_waits_for_a_batch_is_not_sent(
     await asyncio.wait(writes)
 
     assert [(await store.get(f"/{number}")).version for number in (7, 8, 9)] == [1, 0, 1]
+
+
+async def test_a_cancelled_watch_is_removed_from_the_server(store: ZooKeeperStore) -> None:
+    cancel = store.watch(LEAF, watcher := Signal())
+    await watcher.fired()
+
+    cancel()
+    await store.get("/")
+
+    assert not store._client._data_watchers
+    with pytest.raises(ConnectionLoss, match="NoWatcherError"):
+        await store._call(
+            lambda path: store._requests.send(RemoveWatches(store._client, path)), LEAF
+        )
+    assert await store.children("/") == []
+
+
+async def test_the_records_and_folders_of_ledgers_are_read_in_batches(
+    store: ZooKeeperStore,
+) -> None:
+    records = LedgerRepository(store)
+    fragments = (Fragment(0, ("a",)),)
+    ledgers = [
+        LedgerMetadata(LedgerId(folder << 12), 1, 1, 1, LedgerState.OPEN, fragments)
+        for folder in range(40)
+    ]
+    await asyncio.gather(*map(records.create, ledgers))
+    before = store._client._connection._xid
+
+    assert [ledger async for ledger in records.read_all()] == ledgers
+    assert store._client._connection._xid - before < 10
+
+
+async def test_a_folder_that_is_created_again_at_once_is_still_watched(store, zookeeper):
+    changed = asyncio.Event()
+    await store.create("/folder", b"")
+    store.watch("/folder", changed.set)
+    await changed.wait()
+    other = KazooClient(zookeeper.address)
+    other.start()
+    try:
+        other.delete(store._full("/folder"))  # blocks, so the store sees both changes together
+        other.create(store._full("/folder"))
+    finally:
+        other.stop()
+        other.close()
+    for _ in range(10):  # round trips, in which the store sets its watches again
+        await store.get("/folder")
+    changed.clear()
+
+    await store.create("/folder/child", b"")
+
+    await asyncio.wait_for(changed.wait(), 30)

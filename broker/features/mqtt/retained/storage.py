@@ -212,7 +212,7 @@ class RetainedStorage:
                 self._journal.change(change)
         await self._journal.until_durable()  # a run must not be ahead of the sessions
         await self._write(_sorted_rows(table.writing), [], table.writing)
-        if self._host.state.outgrew(MAX_REPLAY_BYTES):
+        if self._host.state.snapshots.outgrew(MAX_REPLAY_BYTES):
             await self._host.state.compact()
         return True
 

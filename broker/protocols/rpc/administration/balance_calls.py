@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
 
 from google.protobuf.message import Message
 
@@ -13,11 +15,18 @@ from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
 from magnetar.admin.transport import Reply, invoke
 from magnetar.admin.values import BrokerLoad
-from magnetar.errors import NotOwner, OperationTimeout
+from magnetar.concurrency.together import all_done
+from magnetar.errors import NotOwner, NotSupported, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
 
-Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest | pb.TakeOverTopicRequest
+Request = (
+    pb.BrokerRequest
+    | pb.DrainBrokerRequest
+    | pb.MoveTopicRequest
+    | pb.TakeOverTopicRequest
+    | pb.TakeOverTopicsRequest
+)
 
 
 class BalanceCalls:
@@ -47,7 +56,16 @@ class BalanceCalls:
         await self._peer(request).hand_off(request.topic, request.target_id)
 
     async def TakeOverTopic(self, request: pb.TakeOverTopicRequest, _: pb.DoneReply) -> None:
-        await self._peer(request).take_over(request.topic, request.owner_address)
+        if not await self._peer(request).take_over([request.topic], request.owner_address):
+            raise NotOwner(
+                f"this broker does not take {request.topic} over from {request.owner_address}"
+            )
+
+    async def TakeOverTopics(
+        self, request: pb.TakeOverTopicsRequest, reply: pb.TakeOverTopicsReply
+    ) -> None:
+        taken = await self._peer(request).take_over(request.topics, request.owner_address)
+        reply.topics.extend(taken)
 
 
 class GrpcPeer:
@@ -75,11 +93,29 @@ class GrpcPeer:
         request = pb.MoveTopicRequest(broker_id=self._id, topic=topic, target_id=target_id)
         await self._call("HandOffTopic", request, pb.DoneReply, self._limits.settle_s)
 
-    async def take_over(self, topic: str, owner_address: str) -> None:
-        request = pb.TakeOverTopicRequest(
-            broker_id=self._id, topic=topic, owner_address=owner_address
+    async def take_over(self, topics: Sequence[str], owner_address: str) -> list[str]:
+        request = pb.TakeOverTopicsRequest(
+            broker_id=self._id, topics=topics, owner_address=owner_address
         )
-        await self._call("TakeOverTopic", request, pb.DoneReply)
+        try:
+            reply = await self._call("TakeOverTopics", request, pb.TakeOverTopicsReply)
+        except NotSupported:  # release 0.4 takes one topic per call
+            return await self._take_over_each(topics, owner_address)
+        return list(reply.topics)
+
+    async def _take_over_each(self, topics: Sequence[str], owner_address: str) -> list[str]:
+        taken: list[str] = []
+
+        async def take_over(topic: str) -> None:
+            request = pb.TakeOverTopicRequest(
+                broker_id=self._id, topic=topic, owner_address=owner_address
+            )
+            with suppress(NotOwner):
+                await self._call("TakeOverTopic", request, pb.DoneReply)
+                taken.append(topic)
+
+        await all_done(map(take_over, topics))
+        return taken
 
     async def _call(
         self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0

@@ -84,6 +84,7 @@ UNAUDITED = frozenset(
         "ApplyOperation",
         "GetReachedEpoch",
         "TakeOverTopic",
+        "TakeOverTopics",
         "MirrorOffsets",
         "PositionShareGroup",
         "StepTransaction",
@@ -95,9 +96,9 @@ UNAUDITED = frozenset(
 """The methods that change state but get no entry of their own in the audit log.
 
 ShareSettings logs its changes itself. PrepareOperation, ApplyOperation, PositionShareGroup and
-StepBackup are steps of calls that are already audited. TakeOverTopic is a step of a lookup.
-MirrorOffsets and StepTransaction are steps of a commit. PublishToExchange and DecideScheduled are
-left out like every publish.
+StepBackup are steps of calls that are already audited. TakeOverTopic and TakeOverTopics are steps
+of a lookup. MirrorOffsets and StepTransaction are steps of a commit. PublishToExchange and
+DecideScheduled are left out like every publish.
 """
 SECRET_FIELDS = frozenset(
     {

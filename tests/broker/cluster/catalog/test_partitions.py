@@ -214,7 +214,8 @@ async def test_a_deletion_leaves_no_partition_made_meanwhile(operation: str) -> 
         catalog = node.broker.catalog
         await catalog.create_topic(ORDERS, 1)
         store = PausedStore(node.session)
-        slow = TopicCatalog(store, node.resolver, node.clock)  # type: ignore[arg-type]
+        cache = node.broker.parts.metadata_cache
+        slow = TopicCatalog(store, cache, node.resolver, node.clock)  # type: ignore[arg-type]
         # Held up after it saw that the topic has this partition, or even before that.
         path = paths.topic(partition(0) if operation == "create" else TOPIC)
         pause = store.pause(operation, path)

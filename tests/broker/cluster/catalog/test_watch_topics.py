@@ -138,14 +138,14 @@ async def test_one_listing_serves_everybody_and_a_burst() -> None:
     async with world() as made:
         node = await made.broker(limits=replace(QUICK, listing_pause_s=0.05))
         listings = 0
-        partitions_by_topic = node.broker.catalog.partitions_by_topic
+        cached_partitions = node.broker.catalog.cached_partitions
 
         async def count(tenant: str, namespace: str) -> dict[str, int]:
             nonlocal listings
             listings += 1
-            return await partitions_by_topic(tenant, namespace)
+            return await cached_partitions(tenant, namespace)
 
-        node.broker.catalog.partitions_by_topic = count  # type: ignore[method-assign]
+        node.broker.catalog.cached_partitions = count  # type: ignore[method-assign]
         watching = [await Watching.open(node, ANY) for _ in range(50)]
         for one in watching:
             await one.sees({})
@@ -175,16 +175,16 @@ async def test_what_cannot_be_read_leaves_the_view_as_it_was() -> None:
         node = await made.broker(limits=QUICK)
         watching = await Watching.open(node, ANY)
         await watching.sees({})
-        partitions_by_topic, failures = node.broker.catalog.partitions_by_topic, 0
+        cached_partitions, failures = node.broker.catalog.cached_partitions, 0
 
         async def fail_once(tenant: str, namespace: str) -> dict[str, int]:
             nonlocal failures
             if not failures:
                 failures += 1
                 raise ConnectionLoss("no answer")
-            return await partitions_by_topic(tenant, namespace)
+            return await cached_partitions(tenant, namespace)
 
-        node.broker.catalog.partitions_by_topic = fail_once  # type: ignore[method-assign]
+        node.broker.catalog.cached_partitions = fail_once  # type: ignore[method-assign]
         await node.broker.catalog.create_topic(named("orders"))
         await watching.sees({ORDERS: 0})
 

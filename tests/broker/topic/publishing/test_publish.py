@@ -210,9 +210,9 @@ async def test_sources_survive_checkpoints_and_compaction() -> None:
         for number in range(10):
             await publisher.publish(b"%d" % number)
         topic = await node.topic()
-        assert topic.state.compaction_is_due
+        assert topic.state.snapshots.compaction_is_due
         await topic.maintain()
-        assert not topic.state.compaction_is_due
+        assert not topic.state.snapshots.compaction_is_due
         await publisher.publish(b"10")
         await made.kill(node)
         successor = await made.broker("b2", limits=limits)

@@ -19,6 +19,12 @@ from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
 
 
+def metrics_of(topic) -> dict:
+    snapshot = TopicSnapshot()
+    list(snapshot.add_loaded([topic], 10))
+    return snapshot.values
+
+
 async def subscribe(cluster: Cluster, **options: Any) -> Consumer:
     return await cluster.client.subscribe(
         TOPIC,
@@ -224,13 +230,13 @@ async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_d
         await topic.maintain()
 
         assert await east.texts() == ["c"]
-        metrics = TopicSnapshot([topic], 10).values
+        metrics = metrics_of(topic)
         assert [*metrics["replication_pending_acknowledgements"].values()] == [2]
         assert [*metrics["replication_disconnected_topics"].values()] == [1]
         [lag] = (await east.client.admin.topics.stats(TOPIC)).replication[0].subscriptions
         assert lag.pending_bytes > 0 and lag.pending_seconds > 0
         topic.meters = Meters("public/default", TOPIC, 0)  # as with the setting metrics.topics
-        metrics = TopicSnapshot([topic], 10).values
+        metrics = metrics_of(topic)
         assert [*metrics["subscription_replication_pending_bytes"].values()] == [lag.pending_bytes]
         [age_s] = metrics["subscription_replication_pending_seconds"].values()
         assert age_s >= lag.pending_seconds

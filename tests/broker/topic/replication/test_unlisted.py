@@ -15,6 +15,7 @@ from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.tls import TlsSettings
+from metadata.cached import CachedStore
 from metadata.levels import LEVEL
 from tests.broker.peers.sites import eventually, sites
 from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
@@ -30,7 +31,9 @@ async def share(*everyone: Cluster, namespace: str = NAMESPACE) -> None:
         peers, session = one.node.broker.peers, one.machine.store.open_session()
         links = PeerLinks(peers, SystemClock(), Random(1), TlsSettings())
         try:
-            sharing = Sharing(session, peers, links.transport, SystemClock(), lambda: LEVEL)
+            sharing = Sharing(
+                session, CachedStore(session), peers, links.transport, SystemClock(), lambda: LEVEL
+            )
             await sharing.share(other.name, *namespace.split("/"))
         finally:
             await links.close()

@@ -159,6 +159,7 @@ RECORDS: dict[str, StateRecord] = {
     "priorities_marked": PrioritiesMarked(9, 2**40, 3, b"\x01\x80"),
     "use_added": coordinator.UseAdded(5, Use("t", "é")),
     "transaction_decided": coordinator.TransactionDecided(5, Status.COMMITTED),
+    "outcomes_stored": coordinator.OutcomesStored((5, 258), (Status.COMMITTED, Status.ABORTED)),
     "transaction_finished": coordinator.TransactionFinished(5, Status.COMMITTED),
     "producer_stored": coordinator.ProducerStored(
         "id", ProducerEpoch(7, 3), ProducerEpoch(7, 2), 100, 2**41, Status.ABORTED

@@ -1,0 +1,1 @@
+"""On the path of the servers, so that Python imports `sitecustomize`."""

@@ -1,0 +1,104 @@
+"""Runs ZooKeeper, bookies and brokers on the data in a folder, and asks them for figures."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from bench.many_topics import AS_SHIPPED
+from demo.cluster import ProcessCluster, magnetar, tree_environment
+from demo.ports import LOOPBACK
+from tests.zookeeper_server import ZooKeeperServer
+
+LIMIT_S: Final = 3_600
+REPORT_LIMIT_S: Final = 120
+
+
+@dataclass(frozen=True, slots=True)
+class Servers:
+    zookeeper: ZooKeeperServer
+    cluster: ProcessCluster
+
+    async def report_of(self, broker: str) -> dict[str, Any]:
+        """Return what the probe in a broker has measured."""
+        child = self.cluster.children[broker]
+        path = self.cluster.directory / f"{child.pid}.json"
+        child.signal(signal.SIGUSR2)
+        async with asyncio.timeout(REPORT_LIMIT_S):
+            while not path.exists():
+                await asyncio.sleep(0.05)
+        report: dict[str, Any] = json.loads(path.read_text())
+        path.unlink()
+        return report
+
+    def zookeeper_requests(self) -> int:
+        with socket.create_connection((LOOPBACK, self.zookeeper.port), REPORT_LIMIT_S) as link:
+            link.sendall(b"srvr")
+            return int(link.makefile().read().partition("Received: ")[2].split()[0])
+
+    def cpu_s(self) -> float:
+        """Return the CPU time of all running servers, from Linux's clock for each process."""
+        children = self.cluster.children.values()
+        pids = [self.zookeeper.pid, *(child.pid for child in children if child.alive)]
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+    async def tool(self, *arguments: str) -> None:
+        """Run a command of the operator. Raises RuntimeError if it fails."""
+        log = self.cluster.directory / "tool.log"
+        with log.open("w") as output:
+            process = await asyncio.create_subprocess_exec(
+                *magnetar(*arguments, "--metadata", self.cluster.metadata_url),
+                env=os.environ | tree_environment(),
+                stdout=output,
+                stderr=output,
+            )
+        try:
+            if await process.wait():
+                raise RuntimeError(f"magnetar {' '.join(arguments)}: {log.read_text()[-2_000:]}")
+        finally:
+            if process.returncode is None:
+                process.kill()
+
+    def kill_all(self) -> None:
+        for child in self.cluster.children.values():
+            child.kill()
+        self.zookeeper.kill()
+
+
+@contextmanager
+def running(
+    folder: Path, *, bookies: int, brokers: int, environment: Mapping[str, str]
+) -> Iterator[Servers]:
+    """Start the servers, and kill them at the end."""
+    zookeeper = ZooKeeperServer(folder / "zookeeper", java_options=AS_SHIPPED)
+    paths = [str(Path(__file__).with_name("probe")), tree_environment()["PYTHONPATH"]]
+    (folder / "backups").mkdir(parents=True, exist_ok=True)
+    cluster = ProcessCluster(
+        folder,
+        bookies=bookies,
+        brokers=brokers,
+        metadata_url=f"zk://{zookeeper.address}/old",
+        environment={
+            "PYTHONPATH": os.pathsep.join(paths),
+            "PROBE_FOLDER": str(folder),
+            **environment,
+        },
+        broker_options=["--backup-store", str(folder / "backups")],
+    )
+    servers = Servers(zookeeper, cluster)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # or ZooKeeper would stay
+    try:
+        zookeeper.start()
+        cluster.start()
+        yield servers
+    finally:
+        servers.kill_all()

@@ -1,0 +1,83 @@
+"""The namespaces, topics and policies as the scanners see them, through `metadata.cached`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from magnetar.errors import NotFound
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.topic import TopicName
+from metadata import paths
+from metadata.cached import CachedStore
+from metadata.partitioned_topics import decode_any_topic
+from metadata.tenants import NamespaceRepository, PolicyRepository, TenantRepository
+from metadata.topics import Owner, TopicRecord
+from serverlib.in_turns import in_turns
+from tenants.policies import TopicPolicies
+from tenants.resolver import PolicyResolver
+
+NAMESPACES_PER_TURN: Final = 32
+
+
+class TopicSummary(NamedTuple):
+    """The part of a record that is needed often. A topic that is being deleted does not exist."""
+
+    exists: bool = False
+    partitions: int = 0
+    created_ms: int = 0
+    owner: Owner | None = None
+    has_schedule: bool = False
+
+
+class CachedTopics:
+    """Answers from the cache, so a result may be a moment old. Methods raise MetadataError."""
+
+    def __init__(self, store: CachedStore, resolver: PolicyResolver) -> None:
+        self.store = store
+        self._resolver = resolver
+        self._policies = PolicyRepository(store)
+
+    async def namespaces(self) -> AsyncIterator[tuple[str, str]]:
+        """Yield the tenant and the name of each namespace."""
+        for tenant in await TenantRepository(self.store).list():
+            names = await NamespaceRepository(self.store).list(tenant)
+            async for namespace in in_turns(names, NAMESPACES_PER_TURN):
+                yield tenant, namespace
+            await yield_to_loop()
+
+    async def summary(self, name: str) -> TopicSummary:
+        try:
+            return await self.store.decoded(paths.topic(name), _summary)
+        except NotFound:
+            return TopicSummary()
+
+    async def with_own_policies(self, tenant: str, namespace: str) -> list[str]:
+        """Return the full names of a namespace's topics that have policies of their own."""
+        return await self._policies.topics(tenant, namespace)
+
+    async def inherited_policies(self, tenant: str, namespace: str) -> TopicPolicies:
+        """Return the policies of a topic without its own, such as any non-persistent topic."""
+        return await self._resolver.resolve(TopicName(False, tenant, namespace, "any"))
+
+    async def policies(self, name: TopicName) -> TopicPolicies:
+        """Resolve a topic's policies, without a read or a watch if it has none of its own."""
+        try:
+            await self.store.get(paths.topic_policies(name.base.full))
+        except NotFound:
+            return await self.inherited_policies(name.tenant, name.namespace)
+        return await self._resolver.resolve(name)
+
+
+def _summary(value: bytes) -> TopicSummary:
+    record = decode_any_topic(value)
+    if not isinstance(record, TopicRecord):
+        return TopicSummary(not record.deleting, record.partitions, record.created_ms)
+    if record.deleting:
+        return TopicSummary()
+    return TopicSummary(
+        exists=True,
+        created_ms=record.created_ms,
+        owner=record.owner,
+        has_schedule=record.has_schedule,
+    )

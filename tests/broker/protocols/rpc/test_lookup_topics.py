@@ -1,0 +1,160 @@
+"""Concurrent lookups share a call, and each has its own outcome."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import grpc
+import pytest
+
+from broker.protocols.rpc.lookup_service import MAX_REQUEST_BYTES, LookupService
+from magnetar import Client
+from magnetar.errors import OperationTimeout, Unauthorized
+from magnetar.links.connection import LOOKUP_TOPICS, Owner
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.lookup_topics import MAX_LOOKUPS
+from tests.broker.served import served
+from tests.broker.world import TOPIC, until, world
+
+TOPICS = [f"{TOPIC}-{number}" for number in range(10)]
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    counts = Counter()
+    for name in ("lookup", "lookup_topics"):
+        serve = getattr(LookupService, name)
+
+        async def counted(service, frame, context, name=name, serve=serve):
+            counts[name] += 1
+            return await serve(service, frame, context)
+
+        monkeypatch.setattr(LookupService, name, counted)
+    return counts
+
+
+@pytest.fixture
+async def server(calls):
+    async with world() as made, served(made) as running:
+        yield running
+
+
+def start_lookups(client: Client) -> list[asyncio.Task[Owner]]:
+    return [asyncio.create_task(client._connections.owner_of(topic)) for topic in TOPICS]
+
+
+async def test_a_slow_or_forbidden_topic_does_not_affect_the_others_of_its_call(server, calls):
+    may_continue = asyncio.Event()
+
+    async def permit(_principal, _operation, resource):
+        if resource.topic.endswith("-0"):
+            await may_continue.wait()
+        if resource.topic.endswith("-1"):
+            raise Unauthorized("not this topic")
+
+    server.node.broker.permit = permit
+    async with Client(server.url) as client:
+        slow, forbidden, *others = start_lookups(client)
+
+        assert all(owner.here for owner in await asyncio.gather(*others))
+        with pytest.raises(Unauthorized):
+            await forbidden
+        assert not slow.done()
+        may_continue.set()
+        assert (await slow).here
+        assert calls == {"lookup_topics": 1}
+
+
+async def test_the_lookups_start_the_loads_and_do_not_wait_for_them(server):
+    registry = server.node.broker.registry
+    registry._load = lambda *_: asyncio.Event().wait()
+
+    async with Client(server.url) as client:
+        await asyncio.gather(*start_lookups(client))
+
+        assert sorted(registry.busy_names()) == TOPICS
+
+
+@pytest.mark.extended
+async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(server, calls):
+    registry = server.node.broker.registry
+    load = registry._load
+
+    async def slow_load(name, decision):
+        await asyncio.sleep(3)
+        return await load(name, decision)
+
+    registry._load = slow_load
+    async with Client(server.url, connection_timeout_ms=2_000) as client:
+        await asyncio.gather(*map(client.create_producer, TOPICS))
+
+    assert calls == {"lookup_topics": 2}  # for the partitions, and for the owners
+
+
+async def test_a_single_lookup_that_has_timed_out_does_not_wait_for_the_load_again(
+    calls, monkeypatch
+):
+    async def time_out(_service, _frame, context):
+        await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED)
+
+    monkeypatch.setattr(LookupService, "lookup", time_out)
+    async with world() as made, served(made) as server, Client(server.url) as client:
+        with pytest.raises(OperationTimeout):
+            await client._connections.owner_of(TOPIC)
+
+        assert (await client._connections.owner_of(TOPIC)).here
+        assert calls == {"lookup_topics": 1}
+
+
+async def test_a_cancelled_lookup_leaves_the_call_to_the_others(server, calls):
+    may_continue = asyncio.Event()
+    server.node.broker.permit = lambda *_: may_continue.wait()
+    async with Client(server.url) as client:
+        first, *others = start_lookups(client)
+        await until(lambda: bool(calls))
+
+        first.cancel()
+        may_continue.set()
+
+        assert all(owner.here for owner in await asyncio.gather(*others))
+
+
+@pytest.mark.parametrize("is_offered", [False, True], ids=["directly", "behind a load balancer"])
+async def test_an_older_broker_gets_one_call_per_topic(calls, monkeypatch, is_offered):
+    async def unimplemented(_service, _frame, context):
+        calls["unimplemented"] += 1
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED)
+
+    monkeypatch.setattr(LookupService, "lookup_topics", unimplemented)
+    if not is_offered:
+        monkeypatch.setattr("broker.protocols.rpc.service.FEATURES", ())
+    async with world() as made, served(made) as server, Client(server.url) as client:
+        for _ in range(2):
+            await asyncio.gather(*start_lookups(client))
+
+    assert calls == Counter(lookup=2 * len(TOPICS), unimplemented=is_offered)
+
+
+def encoded(lookups: int) -> bytes:
+    request = pb.LookupTopicsRequest(lookups=[pb.LookupRequest(topic=TOPIC)] * lookups)
+    return request.SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("frame", "codes"),
+    [
+        (encoded(0), []),
+        (b"\xff", [pb.INVALID_FRAME]),
+        (encoded(MAX_LOOKUPS + 1), [pb.INVALID_ARGUMENT]),
+        (bytes(MAX_REQUEST_BYTES + 1), [pb.INVALID_ARGUMENT]),
+    ],
+    ids=["empty", "damaged", "too many", "too large"],
+)
+async def test_a_bad_request_loads_nothing(server, frame, codes):
+    async with Client(server.url) as client:
+        channel = await client._connections.reach(str(server.node.broker.address))
+        replies = [reply async for reply in channel.unary_stream(LOOKUP_TOPICS)(frame)]
+
+    assert [pb.LookupTopicsReply.FromString(reply).error.code for reply in replies] == codes
+    assert not server.node.broker.registry.all()
