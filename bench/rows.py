@@ -250,7 +250,7 @@ ROWS: Final = (
     ),
     Row(
         "takeover", "the owner of 1,000 active topics is killed, beside the last release",
-        Kind.FEATURE, (Target("errors", maximum=0), Target("speedup", minimum=1.5)),
+        Kind.FEATURE, (Target("errors", maximum=0), Target("speedup", minimum=1.7)),
     ),
     Row(
         "resize", "seven resizes to and from 16 partitions, under keyed load of up to 2,000/s",

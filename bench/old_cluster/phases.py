@@ -38,14 +38,15 @@ async def idle(servers: Servers, traffic: Traffic) -> Figures:
 async def kill_broker(servers: Servers, traffic: Traffic) -> Figures:
     victim = servers.cluster.broker_names[0]
     await traffic.age((await servers.report_of(victim))["until_snapshot"])
-    left = (await servers.report_of(victim))["until_snapshot"]
+    loaded = (await servers.report_of(victim))["until_snapshot"]
+    left = [records for topic, records in loaded.items() if topic in traffic.topics]
     servers.cluster.kill(victim)
     pause_s = await traffic.round()
     await asyncio.to_thread(servers.cluster.start_again, victim)
     return {
         "pause_s": pause_s,
         "topics": len(left),
-        "records_until_snapshot": statistics.median(left.values()),
+        "records_until_snapshot": statistics.median(left),
     }
 
 

@@ -13,6 +13,7 @@ from typing import Final
 from bench.old_cluster.data import AT_ONCE, TIMEOUT_MS
 from magnetar import Client, Consumer, InitialPosition, Producer
 from magnetar.concurrency.together import for_each
+from magnetar.errors import OperationTimeout
 
 SPARE_ACKNOWLEDGEMENTS: Final = 20
 """Ageing stops this far before a snapshot, because a checkpoint adds some records too."""
@@ -35,7 +36,11 @@ class ActiveTopic:
         async def read(consumer: Consumer) -> None:
             missing = set(self.unread)
             while missing:
-                message = await consumer.receive(TIMEOUT_MS)
+                try:
+                    message = await consumer.receive(TIMEOUT_MS)
+                except OperationTimeout as error:
+                    error.add_note(f"{len(missing)} messages of {consumer.topic} did not arrive")
+                    raise
                 missing.discard(message.data)
                 await consumer.acknowledge(message)
 

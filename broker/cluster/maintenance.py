@@ -49,13 +49,27 @@ class SessionGate:
     topic, and deliver to a second consumer.
     """
 
-    __slots__ = ("_store",)
+    __slots__ = ("_has_refused", "_store")
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
+        self._has_refused = False
 
     @property
     def open(self) -> bool:
+        if self._is_session_fresh():
+            return True
+        self._has_refused = True
+        return False
+
+    def has_reopened(self) -> bool:
+        """Return True once after anyone found the gate closed, however briefly, if it is open."""
+        if self._has_refused and self._is_session_fresh():
+            self._has_refused = False
+            return True
+        return False
+
+    def _is_session_fresh(self) -> bool:
         store = self._store
         if store.state is SessionState.CONNECTED:
             silence_s = store.silence_s()
@@ -169,13 +183,10 @@ class Maintenance:
                     await yield_to_loop()
 
     async def _reopen_gate_forever(self) -> None:
-        was_open = True
         while True:
             await self._clock.sleep(self._store.session_timeout_s / 12)
-            now_open = self._gate.open
-            if now_open and not was_open:
+            if self._gate.has_reopened():
                 self.wake_all()
-            was_open = now_open
 
     async def _follow_policies(self) -> None:
         """Apply the current policies to all topics.

@@ -68,7 +68,7 @@ async def test_details_are_not_stored_while_an_older_broker_runs():
     async with place() as here:
         await here.create("t", 2)
         topic = await here.broker.node.topic(f"{TOPIC}-partition-0")
-        topic.state._level = lambda: REPLICATION
+        topic.state.level = lambda: REPLICATION
         async with await here.client.create_producer("t", "p") as producer:
             await producer.send_many(LINES)
         await topic.write_checkpoint()

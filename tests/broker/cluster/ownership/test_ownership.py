@@ -177,6 +177,25 @@ async def test_a_suspended_session_stops_exclusive_dispatch_after_two_thirds() -
         assert await exclusive.receive(3) == [b"0", b"1", b"2"]
 
 
+async def test_exclusive_dispatch_resumes_after_a_silence_that_only_the_dispatcher_saw():
+    async with world() as made:
+        node = await made.broker()
+        exclusive = await Subscriber.open(node)
+        publisher = await Publisher.open(node)
+        await publisher.publish(b"0")
+        await exclusive.receive(1)
+
+        # Dispatch runs in a callback, and the periodic check of the session in a task.
+        timeout_s = node.session.session_timeout_s
+        node.session.silence_s = lambda: 0 if asyncio.current_task() else 0.7 * timeout_s
+        await publisher.publish(b"1")
+        await settle()
+        assert exclusive.payloads == [b"0"]
+
+        del node.session.silence_s
+        assert await exclusive.receive(2) == [b"0", b"1"]
+
+
 async def test_a_lost_session_closes_everything_and_a_new_incarnation_comes_back() -> None:
     async with world() as made:
         node = await made.broker()

@@ -221,7 +221,7 @@ async def test_while_an_older_broker_may_own_the_topic_next_suspects_are_not_wri
         publisher = await Publisher.open(node)
         await publisher.publish(b"a")
         await first.receive(1)
-        (await node.topic()).state._level = lambda: FIRST_LEVEL
+        (await node.topic()).state.level = lambda: FIRST_LEVEL
         first.session.connection_lost()
         second = await next_owner(made, node, compacted=True)
 
