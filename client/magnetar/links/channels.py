@@ -141,11 +141,11 @@ class Channels:
         return kept
 
     def forget(self, address: str) -> None:
-        """Close the disconnected channels to an address after a failed call.
+        """Replace the disconnected channels to an address after a failed call.
 
         The next call then opens a new channel instead of waiting for gRPC's own backoff. If the
         only channel is connected, it is replaced too, so that a load balancer can choose another
-        broker. Its streams stay open, so that an exclusive producer keeps its access.
+        broker. Running calls continue, so that an exclusive producer keeps its access.
         """
         channels = self._by_address.pop(address, [])
         connected = [one for one in channels if is_ready(one)]
@@ -155,7 +155,7 @@ class Channels:
             self._by_address[address] = connected
         for channel in channels:
             if channel not in connected:
-                self.close_soon(channel)
+                self._retire(channel)
 
     @contextmanager
     def call(self, channel: grpc.aio.Channel) -> Iterator[None]:

@@ -961,8 +961,10 @@ class Connections:
         known = self._channels.known(address)
         if known is not None:
             return known
-        first = await self._connecting.join(address, partial(self._connect, address))
-        return self._channels.known(address) or first  # other waiters may have filled it
+        await self._connecting.join(address, partial(self._connect, address))
+        # Meanwhile, other calls may have filled that channel, or failed and closed it.
+        channels = self._channels
+        return channels.known(address) or channels.keep(address, channels.open(address))
 
     async def _connect(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.open(address)
