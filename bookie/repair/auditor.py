@@ -98,7 +98,7 @@ class Auditor:
             self._due_s = now_s + self._parts.limits.audit_interval_s
         elif not self._worklist.remaining:
             return
-        await self._worklist.work(self._is_outdated)
+        await self._worklist.work(self._is_outdated, is_routine=not self._replaced)
         if not self._is_outdated():
             self._status.under_replicated_ledgers = self._count_under_replicated()
 

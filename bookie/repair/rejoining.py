@@ -36,7 +36,7 @@ class Rejoining:
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
             self._worklist.replace(sorted(self._storage.files.usage.ledgers(), reverse=True))
             self._session_id = session_id
-        await self._worklist.work()
+        await self._worklist.work(is_routine=True)
 
     async def _complete_ends(self, ledger_id: LedgerId) -> None:
         metadata, _ = await self._parts.records.get(ledger_id)

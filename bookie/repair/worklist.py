@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
 
 from ledger.repair.limits import RepairLimits
 from ledger.repair.throttle import Throttle
@@ -11,6 +12,10 @@ from magnetar.errors import LedgerNotFound, MagnetarError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.batching import BATCH_SIZE, in_batches
+
+ROUTINE_PAUSE_FACTOR: Final = 4
+"""After a batch of routine work, the next one waits this many times as long as that one took."""
+MAX_ROUTINE_PAUSE_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
 
@@ -41,26 +46,34 @@ class Worklist:
         self.remaining = list(ledger_ids)
         self._pause_s = self._due_s = 0.0
 
-    async def work(self, is_outdated: Callable[[], bool] = lambda: False) -> None:
+    async def work(
+        self, is_outdated: Callable[[], bool] = lambda: False, *, is_routine: bool = False
+    ) -> None:
         """Visit each remaining ledger once, unless the backoff has not expired yet.
 
-        The work ends early if `is_outdated` returns true between two batches.
+        The work ends early if `is_outdated` returns true between two batches. Routine work slows
+        down when the cluster is busy, as it is after a restart, when clients need it most.
         """
         if self._clock.monotonic_s() < self._due_s:
             return
         failed: list[LedgerId] = []
         example = ""
         batch_size = min(BATCH_SIZE, self._limits.records_per_second)
+        batch_s = 0.0
         for start in range(0, len(self.remaining), batch_size):
+            if start and is_routine:
+                await self._clock.sleep(min(ROUTINE_PAUSE_FACTOR * batch_s, MAX_ROUTINE_PAUSE_S))
             if start and is_outdated():
                 self.replace([*self.remaining[start:], *failed])
                 return
             batch = self.remaining[start : start + batch_size]
             await self._throttle.spend(len(batch))
+            began_s = self._clock.monotonic_s()
             async for ledger_id, problem in in_batches(self._try, batch):
                 if problem is not None:
                     failed.append(ledger_id)
                     example = f"ledger {ledger_id}: {problem}"
+            batch_s = self._clock.monotonic_s() - began_s
         if failed:
             _log.warning(
                 "%s: %d ledgers are left to retry, such as %s", self._name, len(failed), example
