@@ -51,6 +51,8 @@ _FILE: Final[str] = getattr(sys.modules.get(_LIBRARY), "__file__", None) or ""
 _used = _stale = False
 _users: WeakSet[object] = WeakSet()
 _inherited: list[Any] = []
+_paused_collections: list[bool] = []
+"""For each fork in progress, whether it has disabled the garbage collector."""
 
 
 def use_grpc(user: object) -> None:
@@ -89,6 +91,19 @@ def keep(*things: object) -> None:
     _inherited.extend(things)
 
 
+def _pause_collection() -> None:
+    """Keep other modules' fork handlers from freeing gRPC's objects before `_begin_child` runs."""
+    pauses = _used and gc.isenabled()
+    if pauses:
+        gc.disable()
+    _paused_collections.append(pauses)
+
+
+def _resume_collection() -> None:
+    if _paused_collections and _paused_collections.pop():
+        gc.enable()
+
+
 def _begin_child() -> None:
     global _used, _stale
     if _used:
@@ -96,6 +111,8 @@ def _begin_child() -> None:
         keep(grpc, *_users, _inherited)  # the list too, or it is freed at exit
         _users.clear()
         gc.freeze()  # uncollected garbage may hold channels too
+    while _paused_collections:
+        _resume_collection()
 
 
 def _loaded_again() -> Any:
@@ -164,4 +181,6 @@ def _copied(file: str) -> Iterator[str]:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_child)
+    os.register_at_fork(
+        before=_pause_collection, after_in_parent=_resume_collection, after_in_child=_begin_child
+    )

@@ -132,6 +132,30 @@ async def main():
 
 asyncio.run(main())
 """
+EARLIER_HANDLER = """
+import gc, os
+collections = []
+os.register_at_fork(after_in_child=lambda: [[] for _ in range(50_000)])
+from magnetar.concurrency.after_fork import use_grpc
+
+def note(phase, info):
+    if os.getpid() != parent and gc.get_freeze_count() <= frozen:
+        collections.append(phase)
+
+use_grpc(note)
+parent, frozen = os.getpid(), gc.get_freeze_count()
+gc.callbacks.append(note)
+for is_enabled in (True, False):
+    if not os.fork():
+        os._exit(bool(collections) or gc.isenabled() != is_enabled)
+    assert os.wait()[1] == 0 and gc.isenabled() == is_enabled
+    gc.disable()
+"""
+
+
+def test_no_fork_handler_collects_the_parents_garbage() -> None:
+    """Freeing a closed channel in the child would wait forever for gRPC's threads."""
+    run(EARLIER_HANDLER, "")
 
 
 def _published(url: str) -> set[str]:
