@@ -12,6 +12,7 @@ from broker.settings import BrokerLimits
 from magnetar.links.stream import Stream
 from magnetar.receiving.collecting import AcknowledgementGrouper
 from metadata.embedded.store import EmbeddedSession
+from metadata.paths import NEXT_LEDGER
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import EmbeddedCluster, Options
 
@@ -43,6 +44,7 @@ async def counted(tmp_path, monkeypatch):
     count(EmbeddedSession, "get", "metadata reads", by_broker)
     count(EmbeddedSession, "put", "metadata writes", by_broker)
     count(EmbeddedSession, "create", "metadata writes", by_broker)
+    count(EmbeddedSession, "put", "id counter writes", lambda _, path: path == NEXT_LEDGER)
     async with cluster:
         await cluster.kill("broker-2")
         yield cluster, counts
@@ -79,7 +81,9 @@ async def test_a_takeover(counted):
         await asyncio.gather(*(one.send(b"again") for one in producers))
 
         per_topic = {name: count / len(topics) for name, count in counts.items()}
-        assert 1 <= per_topic["metadata writes"] < 8
+        assert counts["metadata writes"] - counts["id counter writes"] == 6 * len(topics)
+        # A new broker advances the counter to its clock, and repeats the allocations under way.
+        assert counts["id counter writes"] <= 2 * len(topics) + 1
         assert per_topic["metadata reads"] <= 20
         assert per_topic["bookie frames"] <= 3 * 8
 
