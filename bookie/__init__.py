@@ -35,7 +35,7 @@ Background work:
 
 - ``garbage``: removes the data of deleted ledgers
 - ``compaction``: rewrites files that consist mostly of deleted data
-- ``pace``, ``yielding``: pause background work to leave time for requests
+- ``pace``: pauses background work to leave time for requests
 - ``repair``: finds lost or damaged entries and copies them from other bookies
 
 The process:

@@ -45,11 +45,11 @@ from bookie.record import (
 )
 from bookie.scan import Damage, scan_file
 from bookie.storage import BookieStorage
-from bookie.yielding import with_yields
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import AppendFile
 from magnetar.runtime.network import Buffer
+from serverlib.in_turns import in_turns
 
 _COMMIT_BYTES: Final = 1 << 20  # small, because the log's commits wait behind these writes
 _LOOKUP_BYTES: Final = 2 << 10
@@ -344,9 +344,9 @@ class Compactor:
             if isinstance(found, Damage) or not found.is_intact:
                 # Only the index knows which entries are in the damaged region. It has all of them,
                 # unless the replay that built it put the bookie in limbo (R17).
-                ledgers.update([one async for one, _ in with_yields(storage.index.states())])
+                ledgers.update([one async for one, _ in in_turns(storage.index.states())])
                 return await self._live_by_index(file_id, pace)
-            async for record in with_yields(found.records):
+            async for record in in_turns(found.records):
                 header = record.header
                 if header.kind in (RecordKind.ADD, RecordKind.LEDGER_STATE):
                     ledgers.add(header.ledger_id)
@@ -365,7 +365,7 @@ class Compactor:
         lookup wastes time on a ledger's entries in other files.
         """
         files, index = self._storage.files, self._storage.index
-        ledgers = with_yields([*files.usage.in_file(file_id)])
+        ledgers = in_turns([*files.usage.in_file(file_id)])
         entries = sum([index.last_entry(one) + 1 async for one in ledgers])
         return entries * _LOOKUP_BYTES <= files[file_id].size_bytes - files.live_bytes(file_id)
 

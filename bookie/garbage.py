@@ -19,11 +19,11 @@ from typing import Final
 
 from bookie.compaction import CompactionResult, Compactor
 from bookie.storage import BookieStorage
-from bookie.yielding import with_yields
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MetadataError, StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
+from serverlib.in_turns import in_turns
 
 TOMBSTONE_AGE_MS: Final = 24 * 3600 * 1000
 FOLDER_BITS: Final = 12
@@ -136,7 +136,7 @@ class GarbageCollector:
     async def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
         """Group the ledgers by their metadata folder, and return the groups to check this round."""
         lists: dict[int, list[LedgerId]] = {}
-        async for ledger_id in with_yields(ledgers):
+        async for ledger_id in in_turns(ledgers):
             lists.setdefault(ledger_id >> FOLDER_BITS, []).append(ledger_id)
         found = list(lists.values())
         if full_scan or len(found) <= NEWEST_LISTS + OTHER_LISTS:

@@ -13,10 +13,10 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.log_record import LogRecord
 from bookie.pending import PendingRecords
 from bookie.record import RecordKind
-from bookie.yielding import with_yields
 from ledger.wire import Status
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
+from serverlib.in_turns import in_turns
 
 _log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class StoredStates:
     async def prune_tombstones(self, older_than_ms: int) -> int:
         """Remove the tombstones older than this wall-clock time, and return their number."""
         pruned: list[LedgerId] = []
-        async for ledger_id, stored in with_yields(self._index.states()):
+        async for ledger_id, stored in in_turns(self._index.states()):
             state = LedgerState.decode(stored)
             if state.deleted and state.changed_ms < older_than_ms:
                 pruned.append(ledger_id)

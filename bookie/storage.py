@@ -43,7 +43,6 @@ from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
 from bookie.stored_bodies import StoredBodies
-from bookie.yielding import with_yields
 from ledger.wire import (
     AddRequest,
     ReadLacReply,
@@ -57,6 +56,7 @@ from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
+from serverlib.in_turns import in_turns
 
 _NEW: Final = Status.NO_ENTRY  # result of `_repeated` for an entry that is not stored here
 _CHECKS_PER_LISTING: Final = 5
@@ -396,11 +396,11 @@ class BookieStorage:
     async def ledger_ids(self) -> list[LedgerId]:
         """Return the sorted ids of the undeleted ledgers that have entries or a state here."""
         found: set[LedgerId] = set()
-        async for ledger_id in with_yields(self.index.ledgers()):
+        async for ledger_id in in_turns(self.index.ledgers()):
             found.add(ledger_id)
         found |= {ledger.ledger_id for ledger in self._table if ledger.known}
         deleted: set[LedgerId] = set()
-        async for ledger_id, stored in with_yields(self.index.states()):
+        async for ledger_id, stored in in_turns(self.index.states()):
             (deleted if LedgerState.decode(stored).deleted else found).add(ledger_id)
         deleted |= {ledger.ledger_id for ledger in self._table if ledger.deleted}
         return sorted(found - deleted)

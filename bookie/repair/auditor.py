@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 
 from bookie.repair.status import RepairStatus
 from bookie.repair.worklist import Worklist
-from bookie.yielding import with_yields
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import copies_of
 from ledger.repair.roster import Roster
@@ -29,6 +28,7 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
 from metadata.levels import REPAIR
 from metadata.polled_nodes import PolledFolders
 from metadata.restorations import Restorations
+from serverlib.in_turns import in_turns
 
 REREAD_PER_AUDIT: Final = 256
 """The number of known records that an audit reads in turn, in case another process changed them."""
@@ -126,13 +126,13 @@ class Auditor:
         # Another process may have moved copies to that bookie since their records were read.
         has_lost_a_bookie = not replaced <= self._replaced
         has_changed = roster != self._audited
-        async for ledger_id in with_yields([*self._findings]):
+        async for ledger_id in in_turns([*self._findings]):
             if ledger_id not in share:
                 del self._findings[ledger_id]
         due = {*self._worklist.remaining, *islice(self._findings, REREAD_PER_AUDIT)}
         urgent: list[LedgerId] = []
         others: list[LedgerId] = []
-        async for ledger_id in with_yields(reversed(share)):  # new ledgers lack copies most often
+        async for ledger_id in in_turns(reversed(share)):  # new ledgers lack copies most often
             finding = self._findings.get(ledger_id, _NOT_AUDITED)
             if not finding.is_closed or (has_changed and finding.has_work_left(roster)):
                 urgent.append(ledger_id)
@@ -147,7 +147,7 @@ class Auditor:
         ledger_ids = [ledger_id async for ledger_id in self._records.list(prune=prunes)]
         return {
             ledger_id: None
-            async for ledger_id in with_yields(ledger_ids)
+            async for ledger_id in in_turns(ledger_ids)
             if auditor_of(ledger_id, roster) == self._bookie_id
         }
 

@@ -17,13 +17,13 @@ from bookie.record import FileId
 from bookie.repair.status import RepairStatus
 from bookie.scan import Damage, scan_file
 from bookie.storage import BookieStorage
-from bookie.yielding import with_yields
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import Copy
 from ledger.repair.throttle import Throttle
 from magnetar.errors import InvalidFrame, LedgerError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import yield_to_loop
+from serverlib.in_turns import in_turns
 
 _log = logging.getLogger(__name__)
 
@@ -56,7 +56,7 @@ class DiskCheck:
 
     async def index(self, throttle: Throttle) -> None:
         """Verify the whole index. A damaged index is flagged, so that the node rebuilds it."""
-        async for size_bytes in with_yields(self._storage.index.verify()):
+        async for size_bytes in in_turns(self._storage.index.verify()):
             await throttle.spend(size_bytes)
 
     async def log_file(self, file_id: FileId, throttle: Throttle) -> None:
