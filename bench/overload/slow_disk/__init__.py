@@ -1,0 +1,1 @@
+"""A folder for the import path of bookies, so that Python runs its `sitecustomize`."""

@@ -1,0 +1,35 @@
+"""Slows a bookie's syncs to the bytes per second in the file `disk-rate` beside its data folder."""
+
+import os
+import sys
+import time
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+
+def install(rate_file):
+    unsynced_bytes = Counter()
+    real_sync = os.fdatasync
+
+    def counted(real_write):
+        def write(descriptor, *arguments):
+            written_bytes = real_write(descriptor, *arguments)
+            unsynced_bytes[descriptor] += written_bytes
+            return written_bytes
+
+        return write
+
+    def sync(descriptor):
+        size_bytes = unsynced_bytes.pop(descriptor, 0)
+        with suppress(FileNotFoundError, ValueError):
+            time.sleep(size_bytes / float(rate_file.read_text()))
+        real_sync(descriptor)
+
+    os.pwrite = counted(os.pwrite)
+    os.pwritev = counted(os.pwritev)
+    os.fdatasync = sync
+
+
+if sys.orig_argv[1:4] == ["-m", "magnetar", "bookie"]:
+    install(Path(sys.orig_argv[sys.orig_argv.index("--data") + 1]).with_name("disk-rate"))
