@@ -18,6 +18,7 @@ Adds and reads:
 - ``pending``: the records that are not durable yet
 - ``states``: records that a ledger is fenced or deleted, or that data was lost
 - ``space``: refuses adds when the disk is nearly full
+- ``memory``: divides the memory budget, and admits reads
 - ``index``, ``rocks_index``: the index of entries and its RocksDB implementation
 - ``indexer``: writes to the index in batches
 - ``catch_up``: repairs the index after a failed write
@@ -35,7 +36,7 @@ Background work:
 
 - ``garbage``: removes the data of deleted ledgers
 - ``compaction``: rewrites files that consist mostly of deleted data
-- ``pace``: pauses background work to leave time for requests
+- ``pace``: pauses background work and reads to leave time for writes
 - ``repair``: finds lost or damaged entries and copies them from other bookies
 
 The process:

@@ -25,6 +25,7 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
 
     Raises StorageError, after which the call can be retried.
     """
+    await files.usage.load(index)
     start = index.position() or LOG_START
     batch = IndexBatch(is_repeated=True)
     for file_id in files.ids():
@@ -43,16 +44,11 @@ async def catch_up(index: Index, files: LogFiles, reached: LogPosition) -> None:
                 break
             _add_commit(batch, found, index)
             if len(batch.locations) >= _BATCH_RECORDS:
-                index.write(batch)
+                files.usage.write(batch)
                 batch = IndexBatch(is_repeated=True)
                 await yield_to_loop()
-    batch.usage = {(file_id, ledger_id): 0 for file_id, ledger_id, _ in index.usage()}
-    for file_id in files.ids():
-        batch.usage.update(
-            ((file_id, ledger_id), size) for ledger_id, size in files.usage.in_file(file_id).items()
-        )
     batch.position = reached
-    index.write(batch)
+    files.usage.write(batch)
 
 
 def _is_indexable(commit: FoundCommit) -> bool:

@@ -33,7 +33,6 @@ from bookie.pace import MAX_TOTAL_PAUSE_S, Pace
 from bookie.record import (
     COMMIT_HEADER_BYTES,
     FILE_HEADER_BYTES,
-    RECORD_HEADER_BYTES,
     CommitHeader,
     FileHeader,
     FileId,
@@ -43,7 +42,7 @@ from bookie.record import (
     encode_commit_header,
     encode_file_header,
 )
-from bookie.scan import Damage, scan_file
+from bookie.scan import Damage
 from bookie.storage import BookieStorage
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
@@ -52,6 +51,7 @@ from magnetar.runtime.network import Buffer
 from serverlib.in_turns import in_turns
 
 _COMMIT_BYTES: Final = 1 << 20  # small, because the log's commits wait behind these writes
+_COMMIT_RECORDS: Final = 1_024
 _LOOKUP_BYTES: Final = 2 << 10
 """The estimated cost of one index lookup, as a number of bytes read from a file."""
 _INDEXED_AT_ONCE: Final = 256
@@ -338,9 +338,9 @@ class Compactor:
         with_state = storage.files.ledgers_with_state.get(file_id)
         if with_state is not None and await self._index_is_faster(file_id):
             # This process wrote and indexed the whole file, so it knows the file's contents.
-            ledgers |= with_state
+            ledgers.update(map(LedgerId, with_state))
             return await self._live_by_index(file_id, pace)
-        for found in scan_file(storage.files[file_id], file_id):
+        async for found in storage.files.scan(file_id):
             if isinstance(found, Damage) or not found.is_intact:
                 # Only the index knows which entries are in the damaged region. It has all of them,
                 # unless the replay that built it put the bookie in limbo (R17).
@@ -353,6 +353,7 @@ class Compactor:
                 if header.kind != RecordKind.ADD:
                     continue
                 location = Location(file_id, record.offset, header.length)
+                await storage.index.prefetch(header.ledger_id, header.entry_ids)
                 if any(self._is_live(header.ledger_id, one, location) for one in header.entry_ids):
                     live.append(_pack_live(header.ledger_id, header.entry_id, location))
             await pace.step()
@@ -365,7 +366,7 @@ class Compactor:
         lookup wastes time on a ledger's entries in other files.
         """
         files, index = self._storage.files, self._storage.index
-        ledgers = in_turns([*files.usage.in_file(file_id)])
+        ledgers = files.usage.in_file(file_id)
         entries = sum([index.last_entry(one) + 1 async for one in ledgers])
         return entries * _LOOKUP_BYTES <= files[file_id].size_bytes - files.live_bytes(file_id)
 
@@ -373,7 +374,7 @@ class Compactor:
         storage = self._storage
         live: list[bytes] = []
         async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
-            if storage.files.is_damaged(location):
+            if await storage.files.is_damaged(location):
                 _log.error("%s contains a damaged entry and is kept", file_name(file_id))
                 return None
             live.append(_pack_live(ledger_id, EntryId(entry_ids[0]), location))
@@ -396,15 +397,17 @@ class Compactor:
         if not await storage.pending.write([files_record(files)]):
             files.listed.discard(run_id)
             return False
+        reopenings = storage.indexer.reopenings
         start = entries = 0
         for end, one in enumerate(moved, 1):
+            await storage.index.prefetch(_unpack_live(live[end - 1])[0], one.entry_ids)
             entries += len(one.entry_ids)
             if entries >= _INDEXED_AT_ONCE or end == len(moved):
                 self._update_index(run_id, live[start:end], moved[start:end])
                 start, entries = end, 0
                 await pace.step()
         storage.index.flush()
-        return True
+        return storage.indexer.reopenings == reopenings  # or it may point at the victims again
 
     async def _write_run(
         self, run_id: FileId, run: AppendFile, live: list[bytes], pace: Pace
@@ -414,14 +417,15 @@ class Compactor:
         moved: list[_Moved] = []
         sequence, at = 0, 0
         while at < len(live):
-            batch: list[LogRecord] = []
+            locations: list[Location] = []
             size = 0
-            while at < len(live) and size < _COMMIT_BYTES:
+            while at < len(live) and size < _COMMIT_BYTES and len(locations) < _COMMIT_RECORDS:
                 _, _, location = _unpack_live(live[at])
-                for header, body in self._storage.files.read([location]):
-                    batch.append(LogRecord.copy_of(header, body))
-                    size += len(body)
+                locations.append(location)
+                size += location.length
                 at += 1
+            records = await self._storage.files.fetch(locations)
+            batch = [LogRecord.copy_of(header, body) for header, body in records]
             start = run.size_bytes
             parts: list[Buffer] = [b""]
             end = place_records(batch, run_id, start + COMMIT_HEADER_BYTES, parts)
@@ -447,22 +451,15 @@ class Compactor:
         Entries whose index record has changed meanwhile, for example by a deletion, are skipped.
         """
         batch = IndexBatch()
-        usage = self._storage.files.usage
         for entry, (offset, entry_ids) in zip(live, moved, strict=True):
             ledger_id, _, before = _unpack_live(entry)
             if live_ids := [one for one in entry_ids if self._is_live(ledger_id, one, before)]:
                 location = Location(run_id, offset, before.length)
                 batch.add(ledger_id, live_ids, location)
-                size = usage.get(run_id, ledger_id) + location.length + RECORD_HEADER_BYTES
-                usage.set(run_id, ledger_id, size)
-                batch.usage[run_id, ledger_id] = size
-        self._storage.index.write(batch)
+        self._storage.files.usage.write(batch)
 
     async def _delete(self, file_ids: list[FileId]) -> None:
-        batch = IndexBatch()
+        files = self._storage.files
         for file_id in file_ids:
-            for ledger_id in self._storage.files.usage.in_file(file_id):
-                batch.usage[file_id, ledger_id] = 0
-        self._storage.index.write(batch)
-        for file_id in file_ids:
-            await self._storage.files.unlink(file_id)
+            await files.unlink(file_id)
+        await files.usage.drop_files(kept=files)

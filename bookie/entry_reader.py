@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from bookie.counters import StorageCounters
@@ -12,12 +12,20 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log_files import DamagedRecord, LogFiles
 from bookie.log_record import PENDING, LogRecord, require_entry
+from bookie.memory import ReadMemory
 from bookie.record import Location
-from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry
+from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry, StripeFilter
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId
 
 _log = logging.getLogger(__name__)
+
+
+class NeedsMemory(Exception):
+    """A read must wait for memory. It then starts again, because its records may have moved."""
+
+    def __init__(self, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
 
 
 @dataclass(slots=True)
@@ -26,6 +34,9 @@ class _Room:
 
     entries: int
     size_bytes: int
+    entry_ids: Sequence[int]
+    """The ids of the whole reply."""
+    stripes: StripeFilter | None
 
     @property
     def is_left(self) -> bool:
@@ -34,6 +45,8 @@ class _Room:
     def take(self, offered: Iterable[StoredEntry], reply: list[StoredEntry]) -> None:
         """Append the entries that fit. After one that does not, no room is left."""
         for entry in offered:
+            if self.stripes is not None and not self.stripes.includes(entry.entry_id):
+                continue
             self.entries -= 1
             self.size_bytes -= len(entry.body)
             if reply and (self.entries < 0 or self.size_bytes < 0):
@@ -61,13 +74,26 @@ class EntryReader:
         until the bookie restarts.
         """
 
-    def read(self, ledger: Ledger, request: ReadRequest) -> ReadReply:
-        """Return consecutive entries, starting at the first requested id, or an error status."""
+    async def prefetch(self, ledger: Ledger, request: ReadRequest) -> None:
+        """Load the part of the index that the request needs."""
+        first = request.first_entry_id
+        if first not in ledger.recent:
+            end = first + min(request.max_entries, self._limits.max_read_entries)
+            await self._index.prefetch(ledger.ledger_id, range(first, min(end, ledger.highest + 1)))
+
+    async def read(
+        self, ledger: Ledger, request: ReadRequest, memory: ReadMemory | None
+    ) -> ReadReply:
+        """Return the requested entries, starting at the first one, or an error status.
+
+        It waits only for records that the index has, so an absence is decided in one step (R16).
+        Raises NeedsMemory.
+        """
         entries: list[StoredEntry] = []
         status: Status | None = None
         if not ledger.deleted:
             try:
-                self._gather(ledger, request, entries)
+                await self._gather(ledger, request, entries, memory)
             except CorruptRecord as error:
                 self._counters.corrupt_reads += 1
                 _log.error("ledger %d: %s", ledger.ledger_id, error)
@@ -83,24 +109,37 @@ class EntryReader:
             status = self._negative(ledger)
         return ReadReply(status)
 
-    def _gather(self, ledger: Ledger, request: ReadRequest, entries: list[StoredEntry]) -> None:
+    async def _gather(
+        self,
+        ledger: Ledger,
+        request: ReadRequest,
+        entries: list[StoredEntry],
+        memory: ReadMemory | None,
+    ) -> None:
         """Read the requested entries and append them to the list `entries`, as far as they exist.
 
         Raises CorruptRecord at the first damaged record. The entries appended so far stay in the
         list.
         """
+        first = request.first_entry_id
+        span = range(first, first + min(request.max_entries, self._limits.max_read_entries))
+        entry_ids = span if request.stripes is None else [*filter(request.stripes.includes, span)]
         room = _Room(
-            min(request.max_entries, self._limits.max_read_entries),
-            min(request.max_bytes, self._limits.max_read_bytes),
+            entries=len(entry_ids),
+            size_bytes=min(request.max_bytes, self._limits.max_read_bytes),
+            entry_ids=entry_ids,
+            stripes=request.stripes,
         )
         recent = ledger.recent
         while not entries or room.is_left:
             count = len(entries)
-            entry_id = EntryId(request.first_entry_id + count)
+            entry_id = EntryId(entry_ids[count])
             record = recent.get(entry_id)
             if record is None:
-                self._gather_stored(ledger, entry_id, room, entries)
-                if request.first_entry_id + len(entries) not in recent:
+                await self._gather_stored(
+                    ledger, entry_id, room, entries, memory, urgent=request.fence
+                )
+                if not room.is_left or entry_ids[len(entries)] not in recent:
                     return  # the index has returned all that fits
             elif record.stage != PENDING:
                 room.take(record.entries(entry_id), entries)
@@ -108,21 +147,36 @@ class EntryReader:
             if len(entries) == count:
                 return
 
-    def _gather_stored(
-        self, ledger: Ledger, first: EntryId, room: _Room, entries: list[StoredEntry]
+    async def _gather_stored(
+        self,
+        ledger: Ledger,
+        first: EntryId,
+        room: _Room,
+        entries: list[StoredEntry],
+        memory: ReadMemory | None,
+        *,
+        urgent: bool,
     ) -> None:
-        locations = self._index.locate(ledger.ledger_id, first, room.entries, room.size_bytes)
+        locations = self._index.locate(
+            ledger.ledger_id, first, room.entries, room.size_bytes, room.stripes
+        )
         if entries and locations and locations[0].length > room.size_bytes:
             room.size_bytes = 0
             return
         first_ids: dict[Location, int] = {}
-        for entry_id, location in enumerate(locations, first):
+        for entry_id, location in zip(room.entry_ids[len(entries) :], locations, strict=False):
             first_ids.setdefault(location, entry_id)
-        start = first - len(entries)
-        found = self._files.read([*first_ids])
+        if not first_ids:
+            return
+        size_bytes = sum(location.length for location in first_ids)
+        if memory is not None and not memory.try_take(size_bytes):
+            if entries:
+                return
+            raise NeedsMemory(size_bytes)
+        found = await self._files.fetch([*first_ids], urgent=urgent)
         for entry_id, (header, body) in zip(first_ids.values(), found, strict=True):
             require_entry(header, ledger.ledger_id, entry_id)
-            if (wanted := EntryId(start + len(entries))) in header.entry_ids:
+            if (wanted := EntryId(room.entry_ids[len(entries)])) in header.entry_ids:
                 room.take(LogRecord.copy_of(header, body).entries(wanted), entries)
             if not room.is_left:
                 return

@@ -116,7 +116,10 @@ class GarbageCollector:
         Raises StorageError if the disk or the index fails.
         """
         async with self._lock:
-            ledgers = await self._storage.ledger_ids() if full_scan else self._stored()
+            if full_scan:
+                ledgers = await self._storage.ledger_ids()
+            else:  # a ledger whose entries are not indexed yet is too new to be garbage
+                ledgers = await self._storage.files.usage.ledgers()
             deleted, complete = await self._delete_absent(await self._by_list(ledgers, full_scan))
             if full_scan:
                 now_ms = self._clock.wall_ms()
@@ -125,13 +128,6 @@ class GarbageCollector:
             self.rounds += 1
             self.last = GarbageResult(deleted, complete, compaction)
             return self.last
-
-    def _stored(self) -> list[LedgerId]:
-        """Return the ledgers that have entries in the index.
-
-        A ledger whose entries are not indexed yet is too new to be garbage.
-        """
-        return sorted(self._storage.files.usage.ledgers())
 
     async def _by_list(self, ledgers: list[LedgerId], full_scan: bool) -> list[list[LedgerId]]:
         """Group the ledgers by their metadata folder, and return the groups to check this round."""

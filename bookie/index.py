@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from bookie.record import FileId, Location, LogPosition
+from bookie.record import RECORD_HEADER_BYTES, FileId, Location, LogPosition
+from ledger.wire import StripeFilter
 from magnetar.ids import EntryId, LedgerId
 
 
@@ -26,8 +27,12 @@ class IndexBatch:
     """Deleted ledgers whose entries are removed from the index. Their tombstones are kept."""
     pruned: list[LedgerId] = field(default_factory=list)
     """Deleted ledgers whose tombstones are removed from the index."""
+    added_bytes: dict[tuple[FileId, LedgerId], int] = field(default_factory=dict)
+    """The size of the added records, from which `Usage.write` computes the next two fields."""
     usage: dict[tuple[FileId, LedgerId], int] = field(default_factory=dict)
     """The new number of bytes that a ledger has in a log file. A value of 0 removes the counter."""
+    file_bytes: dict[FileId, int] = field(default_factory=dict)
+    """The new sum of a file's counters. A value of 0 removes it."""
     node_state: bytes | None = None
     files: bytes | None = None
     position: LogPosition | None = None
@@ -38,6 +43,9 @@ class IndexBatch:
     def add(self, ledger_id: LedgerId, entry_ids: Iterable[int], location: Location) -> None:
         """Point these entries at one record."""
         self.locations += [(ledger_id, one, location) for one in entry_ids]
+        pair = location.file_id, ledger_id
+        size_bytes = RECORD_HEADER_BYTES + location.length
+        self.added_bytes[pair] = self.added_bytes.get(pair, 0) + size_bytes
 
 
 class Index(Protocol):
@@ -76,12 +84,18 @@ class Index(Protocol):
         """Flush and close the files."""
 
     def locate(
-        self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
+        self,
+        ledger_id: LedgerId,
+        first: EntryId,
+        max_entries: int,
+        max_bytes: int,
+        stripes: StripeFilter | None = None,
     ) -> list[Location]:
         """Return the locations of consecutive entries, starting at the entry id `first`.
 
         The result is limited by `max_entries` and `max_bytes`, but the first entry is returned even
         if it is larger than `max_bytes`. A group's size counts once for all its entries.
+        The entries that `stripes` excludes are skipped, and do not count.
         """
 
     def last_entry(self, ledger_id: LedgerId) -> EntryId:
@@ -94,7 +108,26 @@ class Index(Protocol):
     def ledgers(self) -> Iterator[LedgerId]:
         """Yield the ids of the ledgers that have entries, in ascending order."""
 
-    def usage(self) -> Iterator[tuple[FileId, LedgerId, int]]: ...
+    def last_ledger(self) -> LedgerId:
+        """Return the highest id of a ledger that has entries, or -1."""
+
+    async def prefetch(self, ledger_id: LedgerId, entry_ids: range) -> None:
+        """Read from disk, off the event loop, what `locate` needs for these entries."""
+
+    async def prefetch_ledger(self, ledger_id: LedgerId) -> None:
+        """Do the same for the ledger's state, last entry and usage."""
+
+    def memory_bytes(self) -> int: ...
+
+    def usage(self, file_id: FileId, ledger_id: LedgerId) -> int:
+        """Return the number of bytes that the ledger has in the file."""
+
+    def usage_of_file(self, file_id: FileId) -> Iterator[tuple[LedgerId, int]]: ...
+
+    def usage_of_ledger(self, ledger_id: LedgerId) -> Iterator[tuple[FileId, int]]: ...
+
+    async def file_bytes(self) -> dict[FileId, int]:
+        """Return the sum of each file's counters. Call this before the first write."""
 
     def node_state(self) -> bytes | None: ...
 

@@ -15,9 +15,8 @@ from bookie.ledger_table import LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log_files import LogFiles
 from bookie.log_record import INDEXED, LogRecord
-from bookie.record import RECORD_HEADER_BYTES, FileId, Location, LogPosition, RecordKind
+from bookie.record import Location, LogPosition, RecordKind
 from magnetar.errors import StorageError
-from magnetar.ids import LedgerId
 
 CACHED_OVERHEAD_BYTES: Final = 400
 """The memory that a cached entry uses besides its body."""
@@ -55,6 +54,8 @@ class Indexer:
         self.cached_bytes = 0
         self.failing = False
         self.position: LogPosition | None = index.position()
+        self.reopenings = 0
+        """How often the index was reopened, which may lose what was not flushed."""
 
     def put(self, records: list[LogRecord], position: LogPosition) -> None:
         """Queue the records of a commit for the next index batch."""
@@ -80,11 +81,15 @@ class Indexer:
         """Reopen the index after a failure, and restore its lost batches from the log."""
         if not self.failing or self._scheduled or self._pause is not None:
             return
+        # The first records of the next commit may have been written, and would be lost too.
+        ends = (item for item in self._waiting if isinstance(item, LogPosition))
+        reached = next(ends, self.position)
+        self.reopenings += 1
         try:
-            self._index.reopen(self.position)
-            if self.position is not None and self._index.position() != self.position:
+            self._index.reopen(reached)
+            if reached is not None:
                 _log.warning("bringing the index up to date from the log")
-                await catch_up(self._index, self._files, self.position)
+                await catch_up(self._index, self._files, reached)
         except StorageError as error:
             _log.warning("the index cannot be written yet: %s", error)
             return
@@ -129,7 +134,6 @@ class Indexer:
     def _write_some(self) -> None:
         taken: list[LogRecord | LogPosition] = []
         batch = IndexBatch()
-        sums: dict[tuple[FileId, LedgerId], int] = {}
         waiting = self._waiting
         while waiting and len(batch.locations) < self._limits.index_batch_records:
             item = waiting.popleft()
@@ -139,40 +143,20 @@ class Indexer:
             elif item.kind == RecordKind.ADD:
                 location = Location(item.file_id, item.offset, len(item.body))
                 batch.add(item.ledger_id, item.entry_ids, location)
-                pair = item.file_id, item.ledger_id
-                sums[pair] = sums.get(pair, 0) + location.length + RECORD_HEADER_BYTES
             else:
                 self._add_state(batch, item)
-        pairs = self._count(batch, sums)
         try:
-            self._index.write(batch)
+            self._files.usage.write(batch)
         except StorageError:
             waiting.extendleft(reversed(taken))
             raise
-        for file_id, ledger_id, size in pairs:
-            self._files.usage.set(file_id, ledger_id, size)
         self._written(taken, batch)
-
-    def _count(
-        self, batch: IndexBatch, sums: dict[tuple[FileId, LedgerId], int]
-    ) -> list[tuple[FileId, LedgerId, int]]:
-        """Compute how many bytes each ledger has in each file once `sums` are added.
-
-        The new totals are stored in the batch and also returned.
-        """
-        pairs = []
-        for (file_id, ledger_id), size in sums.items():
-            if ledger_id not in batch.forgotten:
-                size += self._files.usage.get(file_id, ledger_id)
-                pairs.append((file_id, ledger_id, size))
-                batch.usage[file_id, ledger_id] = size
-        return pairs
 
     def _add_state(self, batch: IndexBatch, record: LogRecord) -> None:
         if record.kind == RecordKind.LEDGER_STATE:
             with_state = self._files.ledgers_with_state.get(record.file_id)
             if with_state is not None:
-                with_state.add(record.ledger_id)
+                with_state.append(record.ledger_id)
             state = LedgerState.decode(record.body)
             known = batch.states.get(record.ledger_id) or self._index.state(record.ledger_id)
             if known is not None:
@@ -180,8 +164,6 @@ class Indexer:
             batch.states[record.ledger_id] = state.encode()
             if state.deleted:
                 batch.forgotten.append(record.ledger_id)
-                for file_id in self._files.usage.files_of(record.ledger_id):
-                    batch.usage[file_id, record.ledger_id] = 0
         elif record.kind == RecordKind.NODE_STATE:
             node_state = NodeState.decode(record.body)
             known = batch.node_state or self._index.node_state()
@@ -194,8 +176,6 @@ class Indexer:
     def _written(self, taken: list[LogRecord | LogPosition], batch: IndexBatch) -> None:
         if batch.position is not None:
             self.position = batch.position
-        for ledger_id in batch.forgotten:
-            self._files.usage.drop_ledger(ledger_id)
         for item in taken:
             if isinstance(item, LogPosition):
                 continue

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
 
 from bookie.index import Index
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.log_files import LogFiles
 from bookie.log_record import LogRecord, require_entry
+from bookie.record import Location, RecordHeader
 from magnetar.errors import CorruptRecord
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
+
+_LOADS_AT_ONCE: Final = 4
+"""Each load of a ledger holds its last record in memory."""
 
 
 class Ledger:
@@ -72,15 +79,42 @@ class LedgerTable:
         self._max_ledgers = max_ledgers
         self._ledgers: dict[LedgerId, Ledger] = {}
         self._pins: dict[LedgerId, int] = {}
+        self._fences_waiting: list[LedgerId] = []
+        """The ledgers that a fence request is loading."""
+        self._loads = asyncio.Semaphore(_LOADS_AT_ONCE)
+        self._urgent_loads = asyncio.Semaphore(_LOADS_AT_ONCE)
         self.node_state = NodeState()
 
     def __iter__(self) -> Iterator[Ledger]:
         return iter(self._ledgers.values())
 
+    def __len__(self) -> int:
+        return len(self._ledgers)
+
     def get(self, ledger_id: LedgerId) -> Ledger:
         """Return the ledger, or a new one if it is unknown. Raises CorruptRecord."""
         ledger = self._ledgers.get(ledger_id)
-        return ledger if ledger is not None else self._load(ledger_id)
+        return ledger if ledger is not None else self._load(ledger_id, headers={})
+
+    async def fetch(self, ledger_id: LedgerId, *, fence: bool = False) -> Ledger:
+        """Do `get` with reads off the event loop. With `fence`, refuse adds meanwhile (R9)."""
+        if ledger_id in self._ledgers:
+            return self._ledgers[ledger_id]
+        headers: dict[Location, RecordHeader] = {}
+        if fence:
+            self._fences_waiting.append(ledger_id)
+        try:
+            await self._index.prefetch_ledger(ledger_id)
+            async with self._urgent_loads if fence else self._loads:
+                if (last := self._index.last_entry(ledger_id)) != NO_ENTRY_ID:
+                    with suppress(CorruptRecord):
+                        locations = self._index.locate(ledger_id, last, 1, 0)
+                        for header, _ in await self._files.fetch(locations, urgent=fence):
+                            headers[locations[0]] = header
+        finally:
+            if fence:
+                self._fences_waiting.remove(ledger_id)
+        return self._ledgers.get(ledger_id) or self._load(ledger_id, headers)
 
     def loaded(self, ledger_id: LedgerId) -> Ledger | None:
         """Return the ledger if it is in memory, otherwise None."""
@@ -123,28 +157,32 @@ class LedgerTable:
         """Remove the ledger from memory. Its next use loads it again."""
         self._ledgers.pop(ledger_id, None)
 
-    def _load(self, ledger_id: LedgerId) -> Ledger:
+    def _load(self, ledger_id: LedgerId, headers: dict[Location, RecordHeader]) -> Ledger:
         if len(self._ledgers) >= self._max_ledgers:
             self._evict()
         stored = self._index.state(ledger_id)
         ledger = Ledger(ledger_id, None if stored is None else LedgerState.decode(stored))
         ledger.fenced = ledger.fenced or ledger_id <= self.node_state.fence_ceiling
+        ledger.fenced = ledger.fenced or ledger_id in self._fences_waiting
         last = self._index.last_entry(ledger_id)
         if last != NO_ENTRY_ID:
             ledger.known = True
             ledger.highest = ledger.last_entry = last
-            ledger.last_add_confirmed = self._stored_confirmed(ledger_id, last)
+            ledger.last_add_confirmed = self._stored_confirmed(ledger_id, last, headers)
         self._ledgers[ledger_id] = ledger
         return ledger
 
-    def _stored_confirmed(self, ledger_id: LedgerId, last: EntryId) -> EntryId:
+    def _stored_confirmed(
+        self, ledger_id: LedgerId, last: EntryId, headers: dict[Location, RecordHeader]
+    ) -> EntryId:
         """Return the last add confirmed (LAC) that is stored with the entry `last`.
 
         Return -1 if the entry is unreadable. That is safe, because a bookie may always report a LAC
-        that is too low.
+        that is too low. `headers` has the records that were read already.
         """
         try:
-            for header, _ in self._files.read(self._index.locate(ledger_id, last, 1, 0)):
+            for location in self._index.locate(ledger_id, last, 1, 0):
+                header = headers.get(location) or self._files.read_now(location)[0]
                 require_entry(header, ledger_id, last)
                 return header.last_add_confirmed
         except CorruptRecord:

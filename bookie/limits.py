@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from bookie.memory import MemoryShares
 from magnetar.setting import setting
 
 KIB: Final = 1 << 10
@@ -49,6 +50,15 @@ class ServerLimits:
 class BookieLimits:
     """Limits on a bookie's storage. Sizes are in bytes and times in seconds."""
 
+    memory_budget_bytes: int = setting(
+        0,
+        0,
+        TIB,
+        "Memory for pending writes, read responses, caches and the index, at least 16 MiB. 0 means"
+        " a quarter of the container's limit, or 512 MiB without one. It lowers the other limits"
+        " on memory that have their default values.",
+        section="Storage",
+    )
     max_pending_bytes: int = setting(
         128 * MIB,
         16 * MIB,
@@ -56,7 +66,6 @@ class BookieLimits:
         "Maximum bytes waiting to be synced to disk. Above this, writes are refused and brokers"
         " retry.",
         at_least="max_commit_bytes",
-        section="Storage",
     )
     max_unindexed_bytes: int = setting(
         256 * MIB,
@@ -136,9 +145,22 @@ class BookieLimits:
         return self.reserve_at(total_bytes) // 2
 
     def fitted(self, total_bytes: int) -> BookieLimits:
-        """Return these limits with the log file size reduced to suit a small disk.
+        """Return these limits reduced to suit the memory budget and a small disk.
 
         Space is freed only in whole files, so one file must be a small part of the disk.
         """
         longest = max(total_bytes // _MIN_FILES_PER_DISK, _MIN_FILE_BYTES)
-        return replace(self, file_bytes=min(self.file_bytes, longest))
+        shares = MemoryShares.of(self.memory_budget_bytes)
+        defaults = BookieLimits()
+        lowered = {
+            name: min(getattr(self, name), share)
+            for name, share in (
+                ("max_pending_bytes", shares.pending_bytes),
+                ("max_unindexed_bytes", shares.unindexed_bytes),
+                ("cache_bytes", shares.cache_bytes),
+                ("max_ledgers_in_memory", shares.ledgers),
+                ("max_read_bytes", shares.read_bytes),
+            )
+            if getattr(self, name) == getattr(defaults, name)
+        }
+        return replace(self, file_bytes=min(self.file_bytes, longest), **lowered)

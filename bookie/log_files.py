@@ -1,24 +1,31 @@
 """Names, opens and reads the log files, and tracks how much undeleted data they hold.
 
-A file stays open until it is deleted. Readers do not `await` between looking up a location and
-reading it, so compaction cannot delete the file in between.
+Readers do not `await` between looking up a location and calling `fetch`, and a deletion waits for
+the fetches in progress. So compaction cannot make an intact record look damaged (R16).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+from array import array
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from bookie.record import RECORD_HEADER_BYTES, FileId, Location, RecordHeader, parse_record_header
+from bookie.scan import Damage, FoundCommit, ReadAhead, scan_file
 from bookie.usage import Usage
 from magnetar.errors import CorruptRecord, InvalidFrame, StorageError
-from magnetar.ids import LedgerId
-from magnetar.runtime.disk import AppendFile, Disk, OutOfResources
+from magnetar.runtime.disk import AppendFile, ByteRange, Disk, OutOfResources
 
 _LOG: Final = "log-"
 _RUN: Final = "run-"
-_MERGE_BYTES: Final = 8 << 20
-_LARGE_BYTES: Final = 64 << 10  # from this size on, a read of its own is cheaper than a copy
+_LARGE_BYTES: Final = 16 << 10  # from this size on, a range of its own is cheaper than a copy
+
+Record = tuple[RecordHeader, bytes]
 
 
 class DamagedRecord(CorruptRecord):
@@ -54,8 +61,10 @@ class LogFiles:
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
         self._open: dict[FileId, AppendFile] = {}
+        self._readers: Counter[FileId] = Counter()
+        self._read_ended = asyncio.Event()
         self.usage = Usage()
-        self.ledgers_with_state: dict[FileId, set[LedgerId]] = {}
+        self.ledgers_with_state: dict[FileId, array[int]] = {}
         """For each file created since startup, the ledgers that have a state record in it."""
         self.listed: set[FileId] = set()
         """The files that belong to the log. Compaction adds a file once it is complete."""
@@ -83,13 +92,15 @@ class LogFiles:
         self._open[file_id] = file
         if not run:
             self.listed.add(file_id)
-            self.ledgers_with_state[file_id] = set()
+            self.ledgers_with_state[file_id] = array("Q")
         return file_id, file
 
     async def unlink(self, file_id: FileId) -> None:
         """Delete the file. The caller must ensure that nothing refers to the file any more."""
+        while file_id in self._readers:
+            self._read_ended.clear()
+            await self._read_ended.wait()
         file = self._open.pop(file_id, None)
-        self.usage.drop_file(file_id)
         self.ledgers_with_state.pop(file_id, None)
         self.listed.discard(file_id)
         if file is not None:
@@ -114,56 +125,81 @@ class LogFiles:
         """Return how many bytes in the file belong to undeleted ledgers."""
         return self.usage.file_bytes(file_id)
 
-    def read(self, locations: list[Location]) -> Iterator[tuple[RecordHeader, bytes]]:
-        """Yield the header and body of the record at each location.
+    async def fetch(self, locations: list[Location], *, urgent: bool = False) -> Iterator[Record]:
+        """Read the records at these locations off the event loop.
 
-        Adjacent small records are fetched with one read. Raises CorruptRecord.
+        The iterator raises CorruptRecord when it reaches a record that is damaged or unreadable.
         """
-        at = 0
-        while at < len(locations):
-            first = locations[at]
-            end, after = first.offset + RECORD_HEADER_BYTES + first.length, at + 1
-            if first.length >= _LARGE_BYTES:
-                header = self._read_at(first.file_id, first.offset, RECORD_HEADER_BYTES)
-                body = self._read_at(first.file_id, end - first.length, first.length)
-                yield _record(first, header, body)
-                at = after
-                continue
-            while after < len(locations) and end - first.offset < _MERGE_BYTES:
-                following = locations[after]
-                if following.file_id != first.file_id or following.offset != end:
-                    break
-                if following.length >= _LARGE_BYTES:
-                    break
-                end += RECORD_HEADER_BYTES + following.length
-                after += 1
-            data = self._read_at(first.file_id, first.offset, end - first.offset)
-            for location in locations[at:after]:
-                start = location.offset - first.offset + RECORD_HEADER_BYTES
-                header = data[start - RECORD_HEADER_BYTES : start]
-                yield _record(location, header, data[start : start + location.length])
-            at = after
+        by_file = [[*group] for _, group in groupby(locations, attrgetter("file_id"))]
+        parts: list[bytes] = []
+        with self._reading([group[0].file_id for group in by_file]):
+            try:
+                for group in by_file:
+                    await self._fetch(group, parts, urgent)
+            except CorruptRecord as error:
+                return _records(locations, parts, error)
+        return _records(locations, parts)
 
-    def _read_at(self, file_id: FileId, offset: int, length: int) -> bytes:
-        file = self._open.get(file_id)
-        if file is None:
-            raise DamagedRecord(f"log file {file_name(file_id)} is missing")
+    async def _fetch(self, locations: list[Location], parts: list[bytes], urgent: bool) -> None:
         try:
-            return file.read_at(offset, length)
-        except OutOfResources as error:
-            raise CorruptRecord(  # not DamagedRecord: the disk is not at fault
-                f"too few system resources to read the log ({error}); try again"
-            ) from error
+            file = self._existing(locations[0].file_id)
+            parts += await file.read_ranges(_ranges(locations), urgent=urgent)
         except StorageError as error:
-            raise DamagedRecord(str(error)) from error
+            if len(locations) == 1:
+                raise _unreadable(error) from error
+            for location in locations:  # the bad sector may lie between them
+                await self._fetch([location], parts, urgent)
 
-    def is_damaged(self, location: Location) -> bool:
+    def read_now(self, location: Location) -> Record:
+        """Read one record on the event loop, for an add, which must keep its place in the order.
+
+        Raises CorruptRecord.
+        """
+        try:
+            file = self._existing(location.file_id)
+            parts = [file.read_at(offset, length) for offset, length in _ranges([location])]
+        except StorageError as error:
+            raise _unreadable(error) from error
+        return next(_records([location], parts))
+
+    async def scan(self, file_id: FileId) -> AsyncIterator[FoundCommit | Damage]:
+        """Do `scan_file` with reads off the event loop. It ends early if the file is deleted."""
+        file = ReadAhead(self[file_id])
+        commits = scan_file(file, file_id)
+        offset = 0
+        while file_id in self:
+            with self._reading([file_id]):
+                await file.load_commit(offset)
+            if (found := next(commits, None)) is None:
+                return
+            offset = found.end if isinstance(found, Damage) else found.header.end
+            yield found
+
+    @contextmanager
+    def _reading(self, file_ids: list[FileId]) -> Iterator[None]:
+        for file_id in file_ids:
+            self._readers[file_id] += 1
+        try:
+            yield
+        finally:
+            for file_id in file_ids:
+                self._readers[file_id] -= 1
+                if not self._readers[file_id]:
+                    self._readers.pop(file_id)
+                    self._read_ended.set()
+
+    def _existing(self, file_id: FileId) -> AppendFile:
+        if file_id not in self._open:
+            raise DamagedRecord(f"log file {file_name(file_id)} is missing")
+        return self._open[file_id]
+
+    async def is_damaged(self, location: Location) -> bool:
         """Return whether the record is damaged.
 
         Raises CorruptRecord if a temporary read error prevents the check.
         """
         try:
-            next(self.read([location]))
+            next(await self.fetch([location]))
         except DamagedRecord:
             return True
         return False
@@ -175,7 +211,35 @@ class LogFiles:
         self._open.clear()
 
 
-def _record(location: Location, encoded_header: bytes, body: bytes) -> tuple[RecordHeader, bytes]:
+def _unreadable(error: StorageError) -> CorruptRecord:
+    if isinstance(error, OutOfResources):  # not DamagedRecord: the disk is not at fault
+        return CorruptRecord(f"too few system resources to read the log ({error}); try again")
+    return DamagedRecord(str(error))
+
+
+def _ranges(locations: list[Location]) -> list[ByteRange]:
+    ranges: list[ByteRange] = []
+    for _, offset, length in locations:
+        if length < _LARGE_BYTES:
+            ranges.append((offset, RECORD_HEADER_BYTES + length))
+        else:
+            ranges += (offset, RECORD_HEADER_BYTES), (offset + RECORD_HEADER_BYTES, length)
+    return ranges
+
+
+def _records(
+    locations: list[Location], parts: list[bytes], error: CorruptRecord | None = None
+) -> Iterator[Record]:
+    """Verify and yield the records whose `_ranges` were read, then raise `error`, if any."""
+    rest = iter(parts)
+    for location, part in zip(locations, rest, strict=False):
+        body = part[RECORD_HEADER_BYTES:] if location.length < _LARGE_BYTES else next(rest)
+        yield _record(location, part, body)
+    if error is not None:
+        raise error
+
+
+def _record(location: Location, encoded_header: bytes, body: bytes) -> Record:
     try:
         header = parse_record_header(encoded_header)
     except InvalidFrame as error:

@@ -22,6 +22,11 @@ BOOKIE_METRICS: Final = MetricTable(
             " accepted.",
             "links": "Open connections from brokers.",
         },
+        "Memory": {
+            "memory_budget_bytes": "The memory budget of this bookie.",
+            "memory_used_bytes{use}": "Memory that counts against the budget: `adds`, `unindexed`,"
+            " `reads`, `cache`, `ledgers` or `index`.",
+        },
         "Disk": {
             "free_bytes": "Free space on the disk.",
             "log_bytes": "Size of all log files.",
@@ -98,6 +103,8 @@ class BookieMetrics(Collector):
                 "scrubs_total": repair.scrubs,
                 "scrub_failures_total": repair.scrub_failures,
                 "damaged_files_total": repair.damaged_files,
+                "memory_budget_bytes": storage.shares.budget_bytes,
+                "memory_used_bytes": storage.memory_used_bytes(),
                 "commits_total": log.commits,
                 "commit_seconds_total": log.commit_seconds.sum,
                 "fsync_seconds": log.commit_seconds,

@@ -41,6 +41,11 @@ class PendingRecords:
         self.accepting = False
         """Whether records are accepted: true after replay, until the bookie stops or fails."""
 
+    @property
+    def count(self) -> int:
+        """The number of records that are not durable yet."""
+        return len(self._records)
+
     def append(self, record: LogRecord) -> None:
         """Write the record with the next commit."""
         assert self.log is not None

@@ -113,6 +113,9 @@ class Replay:
         """
         outcome = self._outcome
         self._begin()
+        await self._files.usage.load(self._index)
+        if outcome.index_rebuilt:
+            await self._files.usage.drop_files(kept=())  # an interrupted rebuild counted them
         start = outcome.mark
         logs = [file_id for file_id in self._files.ids() if not is_run(file_id)]
         scanned = before = 0
@@ -154,11 +157,6 @@ class Replay:
         files = index.files()
         if files is not None:
             self._listed = parse_files(files)
-        for file_id, ledger_id, size in index.usage():
-            if file_id not in self._files:
-                self._batch.usage[file_id, ledger_id] = 0  # it was deleted just before a crash
-                continue
-            self._files.usage.set(file_id, ledger_id, size)
 
     def _process(self, found: FoundCommit | Damage) -> None:
         if isinstance(found, Damage):
@@ -273,10 +271,6 @@ class Replay:
             if not entry_ids:
                 return  # intact copies are already known
         self._batch.add(ledger_id, entry_ids, Location(file_id, record.offset, header.length))
-        usage = self._files.usage
-        size = usage.get(file_id, ledger_id) + RECORD_HEADER_BYTES + header.length
-        usage.set(file_id, ledger_id, size)
-        self._batch.usage[file_id, ledger_id] = size
 
     def _apply_ledger_state(self, record: FoundRecord) -> None:
         ledger_id = record.header.ledger_id
@@ -287,9 +281,6 @@ class Replay:
         self._batch.states[ledger_id] = state.encode()
         if state.deleted and not self._is_deleted(ledger_id):
             self._deleted[ledger_id] = True
-            for file_id in self._files.usage.files_of(ledger_id):
-                self._batch.usage[file_id, ledger_id] = 0
-            self._files.usage.drop_ledger(ledger_id)
             self._batch.forgotten.append(ledger_id)
 
     async def _index_run(self, file_id: FileId) -> None:
@@ -312,7 +303,7 @@ class Replay:
             await yield_to_loop()
 
     def _write(self) -> None:
-        self._index.write(self._batch)
+        self._files.usage.write(self._batch)
         self._batch = IndexBatch()
 
     def _parse_files(self, record: FoundRecord) -> tuple[FileId, ...] | None:

@@ -93,8 +93,7 @@ class RestoreDetector:
         Call this after replay and before serving. Unlike the comparison of log positions, this
         check also works on a disk from an older release.
         """
-        held = max(self._storage.files.usage.ledgers(), default=-1)
-        await self.check(held + 1)
+        await self.check(self._storage.index.last_ledger() + 1)
 
     async def check(self, seen: int = 0) -> LedgerId:
         """Detect and record a restore of the metadata, and return the next ledger id.

@@ -6,6 +6,11 @@ Each key starts with a letter that gives its kind. The keys and their values are
     s | u64 ledger                  -> ledger state
     u | u64 file id | u64 ledger    -> u64 bytes that the ledger has in the file
     n, f, p                         -> node state, list of files, replay position
+    v | u64 ledger | u64 file id    -> the same as u
+    t | u64 file id                 -> u64 sum of the file's u
+    q                               -> the replay position at which t and v were last right
+
+Releases up to 0.4.0 ignore t, v and q. Each of their starts advances p, which then differs from q.
 """
 
 from __future__ import annotations
@@ -15,6 +20,7 @@ import logging
 import shutil
 import struct
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -22,9 +28,12 @@ from typing import Final
 from rocksdict import WriteBatch, WriteOptions
 
 from bookie.index import IndexBatch
+from bookie.memory import WRITE_BUFFERS, MemoryShares
 from bookie.record import FileId, Location, LogPosition
+from ledger.wire import StripeFilter
 from magnetar.errors import CorruptRecord, StorageError
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
+from magnetar.runtime.clock import yield_to_loop
 from metadata.rocks import RocksFolder
 
 _ENTRY_KEY = struct.Struct(">cQQ")
@@ -33,7 +42,10 @@ _LOCATION = struct.Struct(">QQI")
 _POSITION = struct.Struct(">QQ")
 _SIZE = struct.Struct(">Q")
 _HIGHEST: Final = 2**64 - 1
-_WRITE_BUFFER_BYTES: Final = 16 << 20
+_KEYS_PER_BLOCK: Final = 64
+"""A lower bound of the entries in one block of a RocksDB file."""
+_PREFETCH_AHEAD: Final = 2_048
+_DERIVED_AT_ONCE: Final = 2_048
 _KEYS_CHECKED_AT_START: Final = 1_024
 _UNREADABLE: Final = ".unreadable"
 """The suffix of the marker file that flags a damaged index. It is next to the index folder."""
@@ -44,7 +56,7 @@ _log = logging.getLogger(__name__)
 class RocksIndex:
     """An `Index` that is stored in its own RocksDB folder."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, memory_budget_bytes: int = 0) -> None:
         """Open the index.
 
         A damaged index is moved aside, to be rebuilt from the log. Other errors raise StorageError,
@@ -52,6 +64,7 @@ class RocksIndex:
         """
         self._unreadable = folder.with_name(folder.name + _UNREADABLE)
         self._folder = folder
+        self._shares = MemoryShares.of(memory_budget_bytes)
         self._incomplete_until: LogPosition | None = None
         try:
             if self._unreadable.exists():
@@ -77,12 +90,13 @@ class RocksIndex:
         """Open the database, and read the first keys of each kind to detect damage early."""
         files = RocksFolder(
             folder,
-            write_buffer_bytes=_WRITE_BUFFER_BYTES,
-            write_buffers=3,
+            write_buffer_bytes=self._shares.write_buffer_bytes,
+            write_buffers=WRITE_BUFFERS,
+            cache_bytes=self._shares.index_cache_bytes,
             on_damage=self._found_damage,
         )
         try:
-            for prefix in (b"s", b"u", b"n", b"f", b"p"):
+            for prefix in (b"s", b"t", b"u", b"v", b"n", b"f", b"p"):
                 for _ in islice(files.scan(prefix), _KEYS_CHECKED_AT_START):
                     pass
         except CorruptRecord:
@@ -105,7 +119,7 @@ class RocksIndex:
         with contextlib.suppress(StorageError):
             self._files.close()
         self._unreadable.touch()
-        return RocksIndex(self._folder)
+        return RocksIndex(self._folder, self._shares.budget_bytes)
 
     def reopen(self, reached: LogPosition | None) -> None:
         self._incomplete_until = reached
@@ -136,17 +150,17 @@ class RocksIndex:
         for ledger_id in batch.pruned:
             changes.delete(_LEDGER_KEY.pack(b"s", ledger_id))
         for (file_id, ledger_id), size in batch.usage.items():
-            key = _ENTRY_KEY.pack(b"u", file_id, ledger_id)
-            if size:
-                put(key, _SIZE.pack(size))
-            else:
-                changes.delete(key)
+            _set_size(changes, _ENTRY_KEY.pack(b"u", file_id, ledger_id), size)
+            _set_size(changes, _ENTRY_KEY.pack(b"v", ledger_id, file_id), size)
+        for file_id, size in batch.file_bytes.items():
+            _set_size(changes, _LEDGER_KEY.pack(b"t", file_id), size)
         if batch.node_state is not None:
             put(b"n", batch.node_state)
         if batch.files is not None:
             put(b"f", batch.files)
         if batch.position is not None:
             put(b"p", _POSITION.pack(*batch.position))
+            put(b"q", _POSITION.pack(*batch.position))
         self._files.write(changes, self._options)
         if batch.position is not None and batch.position == self._incomplete_until:
             self._incomplete_until = None
@@ -163,7 +177,12 @@ class RocksIndex:
             self._files.flush()
 
     def locate(
-        self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
+        self,
+        ledger_id: LedgerId,
+        first: EntryId,
+        max_entries: int,
+        max_bytes: int,
+        stripes: StripeFilter | None = None,
     ) -> list[Location]:
         self._check_complete()
         if max_entries == 1:
@@ -171,9 +190,13 @@ class RocksIndex:
             return [] if value is None else [_location(value)]
         found: list[Location] = []
         size = 0
+        wanted: int = first
         for entry_id, location in self._entries(ledger_id, first):
-            if entry_id != first + len(found):
+            if entry_id < wanted:
+                continue
+            if entry_id > wanted:
                 break
+            wanted = wanted + 1 if stripes is None else stripes.after(wanted)
             if not found or location != found[-1]:
                 size += location.length
                 if found and size > max_bytes:
@@ -211,10 +234,72 @@ class RocksIndex:
             yield LedgerId(ledger_id)
             ledger_id += 1
 
-    def usage(self) -> Iterator[tuple[FileId, LedgerId, int]]:
-        for key, value in self._files.scan(b"u"):
+    def last_ledger(self) -> LedgerId:
+        self._check_complete()
+        key = self._files.last_key_to(_ENTRY_KEY.pack(b"e", _HIGHEST, _HIGHEST))
+        return LedgerId(-1 if key is None else _ENTRY_KEY.unpack(key)[1])
+
+    async def prefetch(self, ledger_id: LedgerId, entry_ids: range) -> None:
+        if not entry_ids:
+            return
+        key = partial(_ENTRY_KEY.pack, b"e", ledger_id)
+        is_cached = self._files.is_cached
+        if not (is_cached(key(entry_ids[0])) and is_cached(key(entry_ids[-1]))):
+            end = entry_ids.stop + min(_KEYS_PER_BLOCK * len(entry_ids), _PREFETCH_AHEAD)
+            await self._files.prefetch(map(key, range(entry_ids.start, end, _KEYS_PER_BLOCK)))
+
+    async def prefetch_ledger(self, ledger_id: LedgerId) -> None:
+        keys = [
+            _ENTRY_KEY.pack(b"e", ledger_id, _HIGHEST),
+            _LEDGER_KEY.pack(b"s", ledger_id),
+            _LEDGER_KEY.pack(b"v", ledger_id),
+        ]
+        if not all(map(self._files.is_cached, keys)):
+            await self._files.prefetch(keys)
+
+    def memory_bytes(self) -> int:
+        return self._files.memory_bytes()
+
+    def usage(self, file_id: FileId, ledger_id: LedgerId) -> int:
+        return int.from_bytes(self._files.get(_ENTRY_KEY.pack(b"u", file_id, ledger_id)) or b"")
+
+    def usage_of_file(self, file_id: FileId) -> Iterator[tuple[LedgerId, int]]:
+        self._check_complete()
+        for key, value in self._files.scan(_LEDGER_KEY.pack(b"u", file_id)):
+            yield _ENTRY_KEY.unpack(key)[2], int.from_bytes(value)
+
+    def usage_of_ledger(self, ledger_id: LedgerId) -> Iterator[tuple[FileId, int]]:
+        for key, value in self._files.scan(_LEDGER_KEY.pack(b"v", ledger_id)):
+            yield _ENTRY_KEY.unpack(key)[2], int.from_bytes(value)
+
+    async def file_bytes(self) -> dict[FileId, int]:
+        position = self._files.get(b"p")
+        if position is None or position != self._files.get(b"q"):
+            await self._derive_usage(position)
+        return {
+            _LEDGER_KEY.unpack(key)[1]: int.from_bytes(value)
+            for key, value in self._files.scan(b"t")
+        }
+
+    async def _derive_usage(self, position: bytes | None) -> None:
+        """Compute the keys that an older release did not keep up to date."""
+        changes = WriteBatch(raw_mode=True)
+        changes.delete_range(b"t", b"u")
+        changes.delete_range(b"v", b"w")
+        totals: dict[FileId, int] = {}
+        for number, (key, value) in enumerate(self._files.scan(b"u"), 1):
             _, file_id, ledger_id = _ENTRY_KEY.unpack(key)
-            yield FileId(file_id), LedgerId(ledger_id), _SIZE.unpack(value)[0]
+            totals[file_id] = totals.get(file_id, 0) + int.from_bytes(value)
+            changes.put(_ENTRY_KEY.pack(b"v", ledger_id, file_id), value)
+            if number % _DERIVED_AT_ONCE == 0:
+                self._files.write(changes, self._options)
+                changes = WriteBatch(raw_mode=True)
+                await yield_to_loop()
+        for file_id, size_bytes in totals.items():
+            _set_size(changes, _LEDGER_KEY.pack(b"t", file_id), size_bytes)
+        if position is not None:
+            changes.put(b"q", position)
+        self._files.write(changes, self._options)
 
     def node_state(self) -> bytes | None:
         return self._files.get(b"n")
@@ -228,8 +313,19 @@ class RocksIndex:
 
     def _entries(self, ledger_id: LedgerId, first: EntryId) -> Iterator[tuple[EntryId, Location]]:
         prefix = _LEDGER_KEY.pack(b"e", ledger_id)
+        packed = None
         for key, value in self._files.scan(prefix, _ENTRY_KEY.pack(b"e", ledger_id, first)):
-            yield EntryId(_ENTRY_KEY.unpack(key)[2]), _location(value)
+            if value != packed:
+                packed = value
+                location = _location(value)
+            yield _ENTRY_KEY.unpack(key)[2], location
+
+
+def _set_size(changes: WriteBatch, key: bytes, size_bytes: int) -> None:
+    if size_bytes:
+        changes.put(key, _SIZE.pack(size_bytes))
+    else:
+        changes.delete(key)
 
 
 def _location(value: bytes) -> Location:

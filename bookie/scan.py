@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from bookie.record import (
     COMMIT_HEADER_BYTES,
@@ -23,6 +24,46 @@ from magnetar.errors import InvalidFrame, StorageError
 from magnetar.runtime.disk import AppendFile, OutOfResources
 
 _SEARCH_BYTES: Final = 1 << 20
+_READ_AHEAD_BYTES: Final = 1 << 20
+
+
+class Readable(Protocol):
+    """What a scan needs of a file."""
+
+    @property
+    def size_bytes(self) -> int: ...
+
+    def read_at(self, offset: int, length: int) -> bytes: ...
+
+
+class ReadAhead:
+    """A file whose next commit is loaded off the event loop. Only damage needs other reads."""
+
+    def __init__(self, file: AppendFile) -> None:
+        self.size_bytes = file.size_bytes
+        self._file = file
+        self._offset = 0
+        self._data = b""
+
+    async def load_commit(self, offset: int) -> None:
+        """Load the commit at this offset. Offset 0 means the file's header and first commit."""
+        start = max(offset, FILE_HEADER_BYTES)
+        with suppress(StorageError):  # the scan finds out which part is unreadable
+            await self._load(offset, start + COMMIT_HEADER_BYTES)
+            if start < self.size_bytes and (header := _commit_at(self, start, nonce=None)):
+                await self._load(offset, header.end)
+
+    async def _load(self, offset: int, end: int) -> None:
+        if min(end, self.size_bytes) > max(self._offset + len(self._data), offset):
+            end = min(max(end + COMMIT_HEADER_BYTES, offset + _READ_AHEAD_BYTES), self.size_bytes)
+            (self._data,) = await self._file.read_ranges([(offset, end - offset)])
+            self._offset = offset
+
+    def read_at(self, offset: int, length: int) -> bytes:
+        start = offset - self._offset
+        if 0 <= start <= len(self._data) - length:
+            return self._data[start : start + length]
+        return self._file.read_at(offset, length)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +108,7 @@ class Damage:
     end: int
 
 
-def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
+def scan_file(file: Readable, file_id: FileId, start: int = 0) -> Iterator[FoundCommit | Damage]:
     """Yield the file's commits, and a `Damage` for each unreadable region.
 
     The scan begins at the offset `start`, which must be 0 or the end of a commit. Raises
@@ -90,7 +131,7 @@ def scan_file(file: AppendFile, file_id: FileId, start: int = 0) -> Iterator[Fou
         offset = header.end
 
 
-def _read(file: AppendFile, offset: int, length: int) -> bytes:
+def _read(file: Readable, offset: int, length: int) -> bytes:
     """Read a range of the file, or return b"" on a disk error.
 
     OutOfResources (no memory or file descriptors) is passed on to the caller, so that it is not
@@ -104,7 +145,7 @@ def _read(file: AppendFile, offset: int, length: int) -> bytes:
         return b""
 
 
-def _nonce(file: AppendFile, file_id: FileId) -> int | None:
+def _nonce(file: Readable, file_id: FileId) -> int | None:
     try:
         header = parse_file_header(_read(file, 0, FILE_HEADER_BYTES))
     except InvalidFrame:
@@ -112,7 +153,7 @@ def _nonce(file: AppendFile, file_id: FileId) -> int | None:
     return header.nonce if header.file_id == file_id else None
 
 
-def _commit_at(file: AppendFile, offset: int, nonce: int | None) -> CommitHeader | None:
+def _commit_at(file: Readable, offset: int, nonce: int | None) -> CommitHeader | None:
     """Return the commit header at `offset`, or None if there is no valid one.
 
     A header is invalid if it is damaged, or was written for another file or offset.
@@ -126,7 +167,7 @@ def _commit_at(file: AppendFile, offset: int, nonce: int | None) -> CommitHeader
     return header
 
 
-def _next_commit(file: AppendFile, offset: int, size: int, nonce: int | None) -> int:
+def _next_commit(file: Readable, offset: int, size: int, nonce: int | None) -> int:
     """Return the offset of the next valid commit header, or the size of the file."""
     while offset < size:
         # Continue after unreadable sectors.
@@ -140,7 +181,7 @@ def _next_commit(file: AppendFile, offset: int, size: int, nonce: int | None) ->
     return size
 
 
-def _commit(file: AppendFile, file_id: FileId, header: CommitHeader) -> FoundCommit:
+def _commit(file: Readable, file_id: FileId, header: CommitHeader) -> FoundCommit:
     start = header.offset + COMMIT_HEADER_BYTES
     data = _read(file, start, header.body_length)
     records: list[FoundRecord] = []

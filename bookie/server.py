@@ -11,10 +11,13 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from bookie.limits import ServerLimits
+from bookie.memory import ReadAccount, ReadMemory
+from bookie.pace import ReadTurns
 from bookie.storage import BookieStorage
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake, encode_error
 from ledger.wire import (
@@ -41,6 +44,8 @@ from metadata.cluster import ClusterKeys
 from serverlib.histogram import SECONDS, Histogram
 
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
+_SEND_BUFFER_BYTES: Final = 1 << 20
+"""What a connection may buffer outside the memory budget."""
 _ADD_KIND: Final = bytes([Kind.ADD])
 _ADD_BATCH_KIND: Final = bytes([Kind.ADD_BATCH])
 
@@ -70,6 +75,7 @@ class BookieServer:
         self._random = random_
         self._listener: Listener | None = None
         self._links: dict[_ServerLink, None] = {}
+        self.read_turns = ReadTurns(storage.counters)
         self.links_refused = 0
         self.bad_frames = 0
         self.add_seconds = Histogram(SECONDS, clock.monotonic_s())
@@ -113,6 +119,14 @@ class BookieServer:
         return served.on_frame, served.on_closed
 
 
+@dataclass(frozen=True, slots=True)
+class _Reads:
+    """A connection's reads of one kind. Those of recovery do not compete with the others."""
+
+    account: ReadAccount
+    tasks: dict[asyncio.Task[None], None] = field(default_factory=dict)
+
+
 class _ServerLink:
     """One connection: first the handshake, then any number of concurrent requests."""
 
@@ -130,7 +144,9 @@ class _ServerLink:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._add_replies: list[tuple[int, Status]] = []
-        self._reads: dict[asyncio.Task[None], None] = {}
+        max_bytes = server.limits.max_unsent_bytes
+        self._reads = _Reads(ReadAccount(self._storage.read_pool, max_bytes))
+        self._fencing_reads = _Reads(ReadAccount(self._storage.recovery_pool, max_bytes))
         self._handshake_timer = self._loop.call_later(
             server.limits.handshake_timeout_s, self._on_handshake_timeout
         )
@@ -168,7 +184,7 @@ class _ServerLink:
         self._closed = True
         self._handshake_timer.cancel()
         self._add_replies.clear()
-        for task in list(self._reads):
+        for task in [*self._reads.tasks, *self._fencing_reads.tasks]:
             task.cancel()
         self._link.close()
         self._forget(self)
@@ -203,32 +219,53 @@ class _ServerLink:
         request_id, message = decode_message(frame)
         if not isinstance(message, ReadRequest | ReadLacRequest):
             raise InvalidFrame(f"expected a request, got {type(message).__name__}")
-        if len(self._reads) >= self._server.limits.max_reads_in_flight:
+        reads = self._fencing_reads if message.fence else self._reads
+        if len(reads.tasks) >= self._server.limits.max_reads_in_flight:
             self._reply_to_read(request_id, message, None)
             return
-        task = self._loop.create_task(self._read(request_id, message))
-        self._reads[task] = None
-        task.add_done_callback(self._reads.pop)
+        if isinstance(message, ReadRequest):
+            task = self._loop.create_task(self._read(request_id, message, reads.account))
+        else:
+            task = self._loop.create_task(self._read_lac(request_id, message))
+        reads.tasks[task] = None
+        task.add_done_callback(reads.tasks.pop)
 
-    async def _read(self, request_id: int, request: ReadRequest | ReadLacRequest) -> None:
-        await self._until_writable()
-        if self._closed:
-            return
-        reply: ReadReply | ReadLacReply
-        if isinstance(request, ReadRequest):
+    async def _read_lac(self, request_id: int, request: ReadLacRequest) -> None:
+        self._reply_to_read(request_id, request, await self._storage.read_lac(request))
+        await self._until_writable(self._fencing_reads.account)  # so that it counts as in flight
+
+    async def _read(self, request_id: int, request: ReadRequest, account: ReadAccount) -> None:
+        while True:
+            await self._until_writable(account)
+            if not request.fence:
+                await self._server.read_turns.wait()
+            if self._is_writable(account):
+                break
+        memory = ReadMemory(account)
+        try:
             began_s = self._now_s()
-            reply = await self._storage.read(request)
+            reply = await self._storage.read(request, memory)
             if reply.entries:
                 self._server.read_seconds.observe(self._now_s() - began_s)
-        else:
-            reply = await self._storage.read_lac(request)
-        await self._until_writable()  # a few large entries would exceed `max_unsent_replies_bytes`
-        self._reply_to_read(request_id, request, reply)
+            memory.resize(sum(len(entry.body) for entry in reply.entries))
+            # A few large entries would exceed `max_unsent_replies_bytes`.
+            await self._until_writable(account)
+            self._reply_to_read(request_id, request, reply)
+            del reply
+            if self._link.pending_bytes > _SEND_BUFFER_BYTES:
+                await self._link.drain()
+        finally:
+            memory.resize(0)
 
-    async def _until_writable(self) -> None:
-        """Wait while replies are unsent, so that a slow client delays only its own reads."""
+    def _is_writable(self, account: ReadAccount) -> bool:
         max_bytes = self._server.limits.max_unsent_bytes
-        while self._link.pending_bytes > max_bytes and not self._closed:
+        if account.pool.is_full:
+            max_bytes = min(max_bytes, _SEND_BUFFER_BYTES)
+        return self._link.pending_bytes <= max_bytes or self._closed
+
+    async def _until_writable(self, account: ReadAccount) -> None:
+        """Wait while replies are unsent, so that a slow client delays only its own reads."""
+        while not self._is_writable(account):
             await self._link.drain()
             await yield_to_loop()  # `drain` returns at once below the transport's own limit
 

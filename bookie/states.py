@@ -73,7 +73,7 @@ class StoredStates:
 
         The caller must have proved that the ledger's metadata no longer exists.
         """
-        ledger = self._table.get(ledger_id)
+        ledger = await self._table.fetch(ledger_id)
         ledger.fenced = True
         if ledger.deleted:
             return True

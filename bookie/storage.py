@@ -27,7 +27,7 @@ from itertools import count
 from typing import Final
 
 from bookie.counters import StorageCounters
-from bookie.entry_reader import EntryReader
+from bookie.entry_reader import EntryReader, NeedsMemory
 from bookie.index import Index
 from bookie.indexer import Indexer
 from bookie.ledger_state import LedgerState, NodeState
@@ -37,6 +37,7 @@ from bookie.log import Log, files_record
 from bookie.log_files import LogFiles, file_name
 from bookie.log_record import PENDING, LogRecord
 from bookie.loss import handle_loss
+from bookie.memory import LEDGER_BYTES, RECORD_BYTES, MemoryShares, ReadMemory, ReadPool
 from bookie.pending import PendingRecords
 from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
 from bookie.replay import Replay, ReplayOutcome
@@ -92,6 +93,10 @@ class BookieStorage:
         self.clock = clock
         self._random = random_
         self.limits = self._limits = (limits or BookieLimits()).fitted(disk.total_bytes())
+        self.shares = MemoryShares.of(self._limits.memory_budget_bytes)
+        self._max_counted_bytes = min(_MAX_COUNTED_BYTES, self.shares.pending_bytes // 2)
+        self.read_pool = ReadPool(self.shares.read_bytes)
+        self.recovery_pool = ReadPool(self.shares.reserve_bytes)
         self.files = LogFiles(disk)
         self._table = LedgerTable(index, self.files, self._limits.max_ledgers_in_memory)
         self.space = SpaceGuard(disk, self._limits, on_read_only, lambda: self.pending.size_bytes)
@@ -142,6 +147,7 @@ class BookieStorage:
         await log.begin(carried)
         await self._cut_tail(outcome)
         await log.unpin()
+        await self.files.usage.drop_files(kept=self.files)
         self.indexer.put([*carried, files_record(self.files)], log.durable)
         self.indexer.write_all()
         self.index.flush()
@@ -227,10 +233,7 @@ class BookieStorage:
             return Status.READ_ONLY
         if self.space.leaving and not ledger.fenced:  # a recovery chose it as a replacement
             return Status.READ_ONLY
-        if (
-            self.pending.size_bytes + min(size, _MAX_COUNTED_BYTES) > self._limits.max_pending_bytes
-            or self.indexer.waiting_bytes > self._limits.max_unindexed_bytes
-        ):
+        if self._is_overloaded(size, uses_reserve=request.recovery or request.state):
             return Status.OVERLOADED
         record = LogRecord(
             RecordKind.ADD,
@@ -250,6 +253,16 @@ class BookieStorage:
         ledger.in_flight += 1
         self.pending.append(record)
         return None
+
+    def _is_overloaded(self, size_bytes: int, *, uses_reserve: bool) -> bool:
+        """Return whether an add must wait for memory. Messages leave a reserve for other adds."""
+        reserve_bytes = self.shares.reserve_bytes if uses_reserve else 0
+        needed_bytes = 0 if uses_reserve else min(size_bytes, self._max_counted_bytes)
+        return (
+            self.pending.size_bytes + needed_bytes > self._limits.max_pending_bytes + reserve_bytes
+            or self.pending.count >= self.shares.pending_records + reserve_bytes // RECORD_BYTES
+            or self.indexer.waiting_bytes > self._limits.max_unindexed_bytes + reserve_bytes
+        )
 
     def _repeated(
         self, ledger: Ledger, request: AddRequest, body: bytes, on_done: Callable[[Status], None]
@@ -288,33 +301,55 @@ class BookieStorage:
 
     # reads
 
-    async def read(self, request: ReadRequest) -> ReadReply:
+    async def read(self, request: ReadRequest, memory: ReadMemory | None = None) -> ReadReply:
         """Read a range of consecutive entries, after fencing the ledger if requested."""
         if not self.pending.accepting:
             return ReadReply(Status.UNKNOWN)
         try:
-            ledger = self._table.get(request.ledger_id)
-            if request.fence and not await self.states.fence(ledger):
+            if (ledger := await self._ledger_for(request)) is None:
                 return ReadReply(Status.UNKNOWN)
-            while True:
-                pending = ledger.recent.get(request.first_entry_id)
-                if pending is None or pending.stage != PENDING:
-                    return self.reader.read(ledger, request)
-                # The entry's commit is in progress, so it may or may not be stored.
-                if await self.pending.settled(pending) is Status.UNKNOWN:
-                    return ReadReply(Status.UNKNOWN)
+            await self.reader.prefetch(ledger, request)
+            while self.pending.accepting:
+                reply = await self._read_or_wait(request, memory)
+                if reply is not None and self.pending.accepting:
+                    return reply
+            return ReadReply(Status.UNKNOWN)
         except CorruptRecord as error:
             self.counters.corrupt_reads += 1
             _log.error("ledger %d: %s", request.ledger_id, error)
             return ReadReply(Status.UNKNOWN)
+
+    async def _ledger_for(self, request: ReadRequest | ReadLacRequest) -> Ledger | None:
+        """Load the ledger, and fence it if requested. Return None if that fails."""
+        ledger = await self._table.fetch(request.ledger_id, fence=request.fence)
+        if not self.pending.accepting or (request.fence and not await self.states.fence(ledger)):
+            return None
+        return ledger
+
+    async def _read_or_wait(
+        self, request: ReadRequest, memory: ReadMemory | None
+    ) -> ReadReply | None:
+        """Return the reply, or None after a wait that makes another attempt necessary."""
+        ledger = self._table.get(request.ledger_id)  # a wait may have evicted it
+        pending = ledger.recent.get(request.first_entry_id)
+        if pending is not None and pending.stage == PENDING:
+            # The entry's commit is in progress, so it may or may not be stored.
+            await self.pending.settled(pending)
+            return None
+        try:
+            return await self.reader.read(ledger, request, memory)
+        except NeedsMemory as needed:
+            size_bytes = needed.size_bytes
+        assert memory is not None
+        await memory.take(size_bytes)
+        return None
 
     async def read_lac(self, request: ReadLacRequest) -> ReadLacReply:
         """Return the ledger's highest LAC and last durable entry, after an optional fence."""
         if not self.pending.accepting:
             return ReadLacReply(Status.UNKNOWN)
         try:
-            ledger = self._table.get(request.ledger_id)
-            if request.fence and not await self.states.fence(ledger):
+            if (ledger := await self._ledger_for(request)) is None:
                 return ReadLacReply(Status.UNKNOWN)
         except CorruptRecord as error:
             _log.error("ledger %d: %s", request.ledger_id, error)
@@ -339,6 +374,17 @@ class BookieStorage:
     def pending_bytes(self) -> int:
         """The number of bytes that are accepted but not durable yet."""
         return self.pending.size_bytes
+
+    def memory_used_bytes(self) -> dict[str, int]:
+        """Return how much of the memory budget each use has now."""
+        return {
+            "adds": self.pending.size_bytes + self.pending.count * RECORD_BYTES,
+            "unindexed": self.indexer.waiting_bytes,
+            "reads": self.read_pool.used_bytes + self.recovery_pool.used_bytes,
+            "cache": self.indexer.cached_bytes,
+            "ledgers": len(self._table) * LEDGER_BYTES,
+            "index": self.index.memory_bytes(),
+        }
 
     @property
     def log(self) -> Log:
@@ -372,7 +418,7 @@ class BookieStorage:
 
     async def indexed_in(self, file_id: FileId) -> AsyncIterator[tuple[LedgerId, range, Location]]:
         """Yield the file's records and their entry ids according to the index, even if damaged."""
-        for ledger_id in list(self.files.usage.in_file(file_id)):
+        async for ledger_id in self.files.usage.in_file(file_id):
             async for entry_ids, location in self._indexed_records(ledger_id):
                 if location.file_id == file_id:
                     yield ledger_id, entry_ids, location
@@ -381,6 +427,7 @@ class BookieStorage:
         first, last = 0, self.index.last_entry(ledger_id)
         entry_ids, current = range(0), None
         while first <= last:
+            await self.index.prefetch(ledger_id, range(first, last + 1)[:_LOCATE_BATCH_SIZE])
             found = self.index.locate(ledger_id, EntryId(first), _LOCATE_BATCH_SIZE, sys.maxsize)
             for entry_id, location in enumerate(found, first):
                 if location != current:
@@ -395,9 +442,7 @@ class BookieStorage:
 
     async def ledger_ids(self) -> list[LedgerId]:
         """Return the sorted ids of the undeleted ledgers that have entries or a state here."""
-        found: set[LedgerId] = set()
-        async for ledger_id in in_turns(self.index.ledgers()):
-            found.add(ledger_id)
+        found = set(await self.files.usage.ledgers())
         found |= {ledger.ledger_id for ledger in self._table if ledger.known}
         deleted: set[LedgerId] = set()
         async for ledger_id, stored in in_turns(self.index.states()):

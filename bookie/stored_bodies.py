@@ -39,7 +39,7 @@ class StoredBodies:
         if isinstance(source, LogRecord):
             record = source
         else:
-            record = LogRecord.copy_of(*next(self._files.read([source])))
+            record = LogRecord.copy_of(*self._files.read_now(source))
         if record.count == 1:
             return _Verified(source, record, [0, len(record.body)])
         self._last = _Verified(source, record, record.group_offsets())

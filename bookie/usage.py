@@ -1,69 +1,104 @@
-"""Counts in memory how many bytes each undeleted ledger has in each log file."""
+"""Counts how many bytes each undeleted ledger has in each log file.
+
+There is a counter for each pair of file and ledger, so they stay in the index. Memory has only the
+sum of each file, and the counters that changed last.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, KeysView, Mapping
+from collections.abc import AsyncIterator, Container
+from itertools import islice
+from typing import Final
 
+from bookie.index import Index, IndexBatch
 from bookie.record import FileId
 from magnetar.ids import LedgerId
+from magnetar.runtime.clock import yield_to_loop
+from serverlib.in_turns import ITEMS_PER_TURN, in_turns
 
-_NOTHING: Mapping[LedgerId, int] = {}
+MAX_CACHED_COUNTERS: Final = 16_384
 
 
 class Usage:
-    """The bytes of undeleted ledgers by file and ledger, with totals that are cheap to read."""
+    """The bytes of undeleted ledgers. Its methods raise StorageError."""
+
+    _index: Index
 
     def __init__(self) -> None:
-        self._files: dict[FileId, dict[LedgerId, int]] = {}
         self._file_bytes: dict[FileId, int] = {}
-        self._ledgers: dict[LedgerId, list[FileId]] = {}
+        self._cached: dict[tuple[FileId, LedgerId], int] = {}
+        self._ledgers: set[LedgerId] = set()
+        self._knows_all_ledgers = False
         self.total_bytes = 0
         """The total bytes of all ledgers that are not deleted."""
 
-    def set(self, file_id: FileId, ledger_id: LedgerId, size_bytes: int) -> None:
-        """Set the number of bytes that the ledger has in the file."""
-        ledgers = self._files.setdefault(file_id, {})
-        before = ledgers.get(ledger_id)
-        if before is None:
-            self._ledgers.setdefault(ledger_id, []).append(file_id)
-            before = 0
-        ledgers[ledger_id] = size_bytes
-        self._grow(file_id, size_bytes - before)
-
-    def get(self, file_id: FileId, ledger_id: LedgerId) -> int:
-        """Return the number of bytes that the ledger has in the file."""
-        return self._files.get(file_id, _NOTHING).get(ledger_id, 0)
-
-    def in_file(self, file_id: FileId) -> Mapping[LedgerId, int]:
-        """Return the number of bytes that each ledger has in the file."""
-        return self._files.get(file_id, _NOTHING)
+    async def load(self, index: Index) -> None:
+        """Load the sums from an index that was just opened. Call this first."""
+        self._index = index
+        self._file_bytes = await index.file_bytes()
+        self._cached.clear()
+        self.total_bytes = sum(self._file_bytes.values())
 
     def file_bytes(self, file_id: FileId) -> int:
         """Return the number of bytes in the file that belong to undeleted ledgers."""
         return self._file_bytes.get(file_id, 0)
 
-    def ledgers(self) -> KeysView[LedgerId]:
-        """Return the ledgers that have bytes in any file."""
-        return self._ledgers.keys()
+    async def in_file(self, file_id: FileId) -> AsyncIterator[LedgerId]:
+        """Yield the ledgers that have bytes in the file, each ready for lookups in the index."""
+        rows = [row async for row in in_turns(self._index.usage_of_file(file_id))]
+        async for ledger_id, _ in in_turns(rows):
+            await self._index.prefetch_ledger(ledger_id)
+            yield ledger_id
 
-    def files_of(self, ledger_id: LedgerId) -> Iterable[FileId]:
-        """Return the files that contain bytes of the ledger."""
-        return tuple(self._ledgers.get(ledger_id, ()))
+    async def ledgers(self) -> list[LedgerId]:
+        """Return the sorted ids of the ledgers with indexed entries. The first call loads them."""
+        if not self._knows_all_ledgers:
+            async for ledger_id in in_turns(self._index.ledgers()):
+                self._ledgers.add(ledger_id)
+                await self._index.prefetch_ledger(ledger_id)  # the next one starts at its end
+            self._knows_all_ledgers = True
+        return sorted(self._ledgers)
 
-    def drop_ledger(self, ledger_id: LedgerId) -> None:
-        """Remove a deleted ledger."""
-        for file_id in self._ledgers.pop(ledger_id, ()):
-            self._grow(file_id, -self._files[file_id].pop(ledger_id))
+    def write(self, batch: IndexBatch) -> None:
+        """Write a batch to the index, with the counters that its records and deletions change."""
+        forgotten = dict.fromkeys(batch.forgotten)
+        for pair, size_bytes in batch.added_bytes.items():
+            if pair[1] not in forgotten:
+                before = self._cached.get(pair) or self._index.usage(*pair)
+                batch.usage[pair] = before + size_bytes
+                self._grow(batch, pair[0], size_bytes)
+        for ledger_id in forgotten:
+            # Compaction repeats tombstones, and a search among deleted keys is slow.
+            if ledger_id in self._ledgers or batch.is_repeated or not self._knows_all_ledgers:
+                for file_id, size_bytes in self._index.usage_of_ledger(ledger_id):
+                    batch.usage[file_id, ledger_id] = 0
+                    self._grow(batch, file_id, -size_bytes)
+        self._index.write(batch)
+        self._written(batch)
 
-    def drop_file(self, file_id: FileId) -> None:
-        """Remove a file that is deleted or about to be."""
-        for ledger_id in self._files.pop(file_id, _NOTHING):
-            files = self._ledgers[ledger_id]
-            files.remove(file_id)
-            if not files:
-                del self._ledgers[ledger_id]
-        self.total_bytes -= self._file_bytes.pop(file_id, 0)
+    async def drop_files(self, *, kept: Container[FileId]) -> None:
+        """Remove the counters of all other files."""
+        for file_id in [file_id for file_id in self._file_bytes if file_id not in kept]:
+            rows = self._index.usage_of_file(file_id)
+            while page := [*islice(rows, ITEMS_PER_TURN)]:
+                batch = IndexBatch()
+                for ledger_id, _ in page:
+                    batch.usage[file_id, ledger_id] = 0
+                self.write(batch)
+                await yield_to_loop()
+            self.write(IndexBatch(file_bytes={file_id: 0}))
 
-    def _grow(self, file_id: FileId, size_bytes: int) -> None:
-        self._file_bytes[file_id] = self._file_bytes.get(file_id, 0) + size_bytes
-        self.total_bytes += size_bytes
+    def _grow(self, batch: IndexBatch, file_id: FileId, size_bytes: int) -> None:
+        before = batch.file_bytes.get(file_id, self.file_bytes(file_id))
+        batch.file_bytes[file_id] = max(before + size_bytes, 0)
+
+    def _written(self, batch: IndexBatch) -> None:
+        self._ledgers.update(ledger_id for _, ledger_id in batch.added_bytes)
+        self._ledgers.difference_update(batch.forgotten)
+        self._cached.update(batch.usage)
+        if len(self._cached) > MAX_CACHED_COUNTERS:
+            self._cached.clear()
+        for file_id, size_bytes in batch.file_bytes.items():
+            self.total_bytes += size_bytes - self._file_bytes.pop(file_id, 0)
+            if size_bytes:
+                self._file_bytes[file_id] = size_bytes

@@ -10,13 +10,26 @@ itself wherever a caller relies on durability.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 from weakref import WeakSet
 
-from rocksdict import AccessType, Options, Rdict, RdictIter, ReadOptions, WriteBatch, WriteOptions
+from rocksdict import (
+    AccessType,
+    BlockBasedIndexType,
+    BlockBasedOptions,
+    Cache,
+    Options,
+    Rdict,
+    RdictIter,
+    ReadOptions,
+    WriteBatch,
+    WriteOptions,
+)
 
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.runtime.disk import DiskFull, OutOfResources
@@ -25,6 +38,12 @@ from magnetar.runtime.file_sync import flush_drive_cache
 MAX_OPEN_FILES: Final = 256
 MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
 
+_PREFETCH_THREADS: Final = 4
+_MEMORY_PROPERTIES: Final = (
+    "size-all-mem-tables",
+    "block-cache-usage",
+    "estimate-table-readers-mem",
+)
 _VERIFY_ATTEMPTS: Final = 5
 _IN_USE: Final = ("While lock file", "lock hold by")
 _DISK_FULL: Final = ("No space left on device", "Disk quota exceeded")
@@ -68,6 +87,7 @@ class RocksFolder:
         *,
         write_buffer_bytes: int,
         write_buffers: int = 2,
+        cache_bytes: int | None = None,
         on_damage: Callable[[], None] = lambda: None,
     ) -> None:
         """Open or create the database.
@@ -78,6 +98,9 @@ class RocksFolder:
         self._folder = folder
         self._on_damage = on_damage
         self._options = _options(write_buffer_bytes, write_buffers)
+        if cache_bytes is not None:
+            self._options.set_block_based_table_factory(_table_options(cache_bytes))
+        self._prefetching: ThreadPoolExecutor | None = None
         self._db: Rdict | None = None
         self._cursors: WeakSet[_Cursor] = WeakSet()
         self._open()
@@ -107,6 +130,29 @@ class RocksFolder:
         except Exception as error:
             raise self._translate("cannot be read", error) from error
         return value
+
+    def is_cached(self, key: bytes) -> bool:
+        """Return whether a lookup or a seek at this key needs no read from a file."""
+        return self._db is None or not self._db.key_may_exist(_absent_beside(key))
+
+    async def prefetch(self, keys: Iterable[bytes]) -> None:
+        """Load the blocks around the keys into the cache, on a thread.
+
+        Lookups and iterators hold the GIL while they wait for the disk, so they would stop the
+        event loop from any thread. The library releases it only to look up a list of keys.
+        """
+        if self._prefetching is None:
+            self._prefetching = ThreadPoolExecutor(_PREFETCH_THREADS, "prefetch")
+        with contextlib.suppress(Exception):  # the lookup that follows reports the problem
+            await asyncio.get_running_loop().run_in_executor(
+                self._prefetching, self._opened().get, [*map(_absent_beside, keys)]
+            )
+
+    def memory_bytes(self) -> int:
+        """Return the memory of the write buffers, the cache and the open files."""
+        if (db := self._db) is None:
+            return 0
+        return sum(db.property_int_value(f"rocksdb.{name}") or 0 for name in _MEMORY_PROPERTIES)
 
     def scan(self, prefix: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the (key, value) pairs whose keys begin with `prefix`, in ascending order from the
@@ -200,6 +246,9 @@ class RocksFolder:
     def close(self) -> None:
         """Close the database. The database counts as closed even if this method raises an error."""
         db, self._db = self._db, None
+        if self._prefetching is not None:
+            self._prefetching.shutdown()
+            self._prefetching = None
         for cursor in self._cursors:
             cursor.iterator = None
         if db is not None:
@@ -226,6 +275,19 @@ class RocksFolder:
                 return OutOfResources(f"{self._folder} {problem}: {marker.lower()}; {advice}")
         self._on_damage()
         return CorruptRecord(f"{self._folder} {problem}: {error}")
+
+
+def _absent_beside(key: bytes) -> bytes:
+    """Return the next possible key. Like a seek, the search for an absent key reads every level."""
+    return key + b"\0"
+
+
+def _table_options(cache_bytes: int) -> BlockBasedOptions:
+    options = BlockBasedOptions()
+    options.set_block_cache(Cache(cache_bytes))
+    # Otherwise each open file keeps the list of all its blocks in memory, outside the cache.
+    options.set_index_type(BlockBasedIndexType.two_level_index_search())
+    return options
 
 
 def _options(write_buffer_bytes: int, write_buffers: int) -> Options:

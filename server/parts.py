@@ -56,6 +56,7 @@ from metadata.store import MetadataStore
 from server.advertised import warn_if_loopback
 from server.folder_identity import is_copy, renew_identity
 from server.interfaces import boot_id
+from server.memory_limit import default_memory_budget
 from server.metadata_http import MetadataHttp
 from server.object_stores import ObjectStores
 from server.process import end_process
@@ -211,7 +212,9 @@ async def _running_bookie(
             settings.settings,
             settings.prefix,
         )
-        index = RocksIndex(data_folder(data / "index"))
+        budget_bytes = own.limits.memory_budget_bytes or default_memory_budget()
+        own = replace(own, limits=replace(own.limits, memory_budget_bytes=budget_bytes))
+        index = RocksIndex(data_folder(data / "index"), memory_budget_bytes=budget_bytes)
         node = BookieNode(
             own,
             store,
@@ -269,9 +272,12 @@ async def _running_broker(
             pulsar_listeners=settings.pulsar_listeners,
             kafka_listeners=settings.kafka_listeners,
             listener_ports=settings.listener_ports,
+            explicit_keys=frozenset(settings.settings),
         ),
         settings.settings,
     )
+    if not own.limits.memory_budget_bytes:
+        own = with_settings(own, {"memory_budget_bytes": default_memory_budget()})
     node = BrokerNode(
         own,
         store,

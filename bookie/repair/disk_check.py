@@ -15,7 +15,7 @@ from bookie.compaction import Compactor
 from bookie.log_files import file_name
 from bookie.record import FileId
 from bookie.repair.status import RepairStatus
-from bookie.scan import Damage, scan_file
+from bookie.scan import Damage
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import Copy
@@ -74,13 +74,11 @@ class DiskCheck:
         files = self._storage.files
         if file_id not in files:
             return False
-        for found in scan_file(files[file_id], file_id):
+        async for found in files.scan(file_id):
             if isinstance(found, Damage) or not found.is_intact:
                 return True
             await throttle.spend(found.header.end - found.header.offset)
             await yield_to_loop()
-            if file_id not in files:  # compacted meanwhile
-                break
         return False
 
     async def _replace_damaged_entries(self, file_id: FileId) -> None:
@@ -91,7 +89,7 @@ class DiskCheck:
         storage.indexer.write_all()
         storage.indexer.evict(0)  # the bookie would treat a cached entry as intact on disk
         async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
-            if storage.files.is_damaged(location):
+            if await storage.files.is_damaged(location):
                 with suppress(LedgerError, InvalidFrame):  # then the file stays
                     metadata, _ = await self._parts.records.get(ledger_id)
                     first, last = entry_ids[0], entry_ids[-1]

@@ -34,13 +34,14 @@ class Rejoining:
         """
         session_id = self._parts.store.session_id
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
-            self._worklist.replace(sorted(self._storage.files.usage.ledgers(), reverse=True))
+            self._worklist.replace(reversed(await self._storage.files.usage.ledgers()))
             self._session_id = session_id
         await self._worklist.work(is_routine=True)
 
     async def _complete_ends(self, ledger_id: LedgerId) -> None:
         metadata, _ = await self._parts.records.get(ledger_id)
         own = copies_of(metadata, metadata.last_entry, self._bookie_id)
+        await self._storage.index.prefetch_ledger(ledger_id)
         incomplete = [copy for copy in own if not self._has_end(ledger_id, copy)]
         await self._parts.copier.fill_ends(metadata, incomplete)
 

@@ -7,7 +7,7 @@ import random
 from collections.abc import Sequence
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended, OutOfResources
+from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
 from magnetar.runtime.network import Buffer
 
 SECTOR_BYTES = 512
@@ -60,6 +60,16 @@ class MemoryFile(AppendFile):
             raise CorruptRecord("the device does not respond")
         return bytes(self.content[offset : offset + length])
 
+    async def read_ranges(
+        self, ranges: Sequence[ByteRange], *, urgent: bool = False
+    ) -> list[bytes]:
+        if self._disk.held_reads is not None and not urgent:
+            self._disk.held_reads.append(release := asyncio.Event())
+            await release.wait()
+        if self._name not in self._disk.files:
+            raise CorruptRecord("the file was deleted")
+        return [self.read_at(offset, length) for offset, length in ranges]
+
     async def truncate_and_sync(self, length: int) -> None:
         await asyncio.sleep(0)
         del self.content[length:]
@@ -78,6 +88,8 @@ class MemoryDisk:
         self.ballast_bytes = 0
         self.gate = asyncio.Event()
         self.gate.set()
+        self.held_reads: list[asyncio.Event] | None = None
+        """If this is a list, each ordinary read adds an event to it and waits for that."""
         self.failing = False
         self.unreadable = False
         self.short = False

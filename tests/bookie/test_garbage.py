@@ -124,7 +124,7 @@ async def test_scattered_ledgers_are_checked_in_turn_the_newest_each_time(
         metadata.ledgers = set()
 
         rounds = 0
-        while it.storage.files.usage.ledgers():
+        while await it.storage.files.usage.ledgers():
             await gc.collect(full_scan=False)
             await it.indexed()
             rounds += 1

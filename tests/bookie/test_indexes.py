@@ -71,7 +71,9 @@ def test_states_usage_and_position(index: Index) -> None:
     assert index.state(LedgerId(7)) == b"a"
     assert index.state(LedgerId(8)) is None
     assert list(index.states()) == [(7, b"a"), (300, b"b")]
-    assert list(index.usage()) == [(4, 7, 5)]
+    assert list(index.usage_of_ledger(7)) == [(4, 5)]
+    assert list(index.usage_of_file(4)) == [(7, 5)]
+    assert (index.usage(2, 7), index.usage(4, 7)) == (0, 5)
     assert (index.node_state(), index.files()) == (b"n", b"f")
     assert index.position() == LogPosition(FileId(2), 1234)
 

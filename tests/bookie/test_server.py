@@ -225,7 +225,7 @@ async def test_concurrent_reads_of_a_large_entry_stay_below_the_limit_that_close
         assert await it.add(request(0, bytes(4 << 20))) is Status.OK
         read, together, done = it.storage.read, asyncio.Barrier(8), asyncio.Event()
 
-        async def read_together(wanted: ReadRequest) -> ReadReply:
+        async def read_together(wanted: ReadRequest, _memory) -> ReadReply:
             await together.wait()
             reply = await read(wanted)
             await together.wait()

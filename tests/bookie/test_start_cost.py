@@ -28,7 +28,7 @@ def record_rows(monkeypatch, owner, *methods):
 
 
 async def test_a_start_loads_nothing_of_deleted_ledgers_and_their_files(monkeypatch):
-    rows = record_rows(monkeypatch, MemoryIndex, "states", "usage", "ledgers")
+    rows = record_rows(monkeypatch, MemoryIndex, "states", "usage_of_file", "ledgers")
 
     async def cost(deleted):
         async with harness(replace(LIMITS, idle_mark_s=60)) as bookie:

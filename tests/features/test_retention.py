@@ -186,7 +186,7 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
         await until(
             lambda: (
                 not any(
-                    set(ledgers) & set(node.storage.files.usage.ledgers())
+                    set(ledgers) & set(node.storage.index.ledgers())
                     for node in cluster.bookies.values()
                 )
             ),

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from magnetar.errors import DiskFailure
-from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended
+from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended
 from magnetar.runtime.network import Buffer
 from tests.sim.loop import SimLoop
 from tests.sim.trace import Trace
@@ -28,6 +28,7 @@ class DiskTimes:
     sync_max_s: float = 0.0008
     slow_chance: float = 0.01
     slow_max_s: float = 0.05
+    read_s: float = 0.002
 
 
 class FileState:
@@ -266,6 +267,16 @@ class SimFile(AppendFile):
     def read_at(self, offset: int, length: int) -> bytes:
         return bytes(self._state.content[offset : offset + length])
 
+    async def read_ranges(
+        self, ranges: Sequence[ByteRange], *, urgent: bool = False
+    ) -> list[bytes]:
+        machine = self._disk.machine
+        if ranges[0][0] % 3 == 0:  # a third of the reads miss the page cache
+            await asyncio.shield(self._disk.pass_time(machine.times.read_s))
+        if self.name not in machine.files:
+            return [b"" for _ in ranges]
+        return [self.read_at(offset, length) for offset, length in ranges]
+
     async def truncate_and_sync(self, length: int) -> None:
         await self._disk.pass_time(self._disk.machine.sync_delay_s())
         self._state.cut_to(length)
@@ -292,10 +303,10 @@ class SimDisk:
 
         machine.loop.after(delay_s, step)
 
-    async def pass_time(self, delay_s: float) -> None:
+    def pass_time(self, delay_s: float) -> asyncio.Future[None]:
         done: asyncio.Future[None] = self.machine.loop.create_future()
         self.later(delay_s, done.set_result, None)
-        await done
+        return done
 
     def names(self, prefix: str = "") -> list[str]:
         return sorted(name for name in self.machine.files if name.startswith(prefix))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 
 from bookie.index import Index, IndexBatch
 from bookie.record import FileId, Location, LogPosition
+from ledger.wire import StripeFilter
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 
 
@@ -16,6 +18,7 @@ class MemoryIndex:
         self._entries: dict[LedgerId, dict[EntryId, Location]] = {}
         self._states: dict[LedgerId, bytes] = {}
         self._usage: dict[tuple[FileId, LedgerId], int] = {}
+        self._file_bytes: dict[FileId, int] = {}
         self._node_state: bytes | None = None
         self._files: bytes | None = None
         self._position: LogPosition | None = None
@@ -60,13 +63,20 @@ class MemoryIndex:
         self.flush()
 
     def locate(
-        self, ledger_id: LedgerId, first: EntryId, max_entries: int, max_bytes: int
+        self,
+        ledger_id: LedgerId,
+        first: EntryId,
+        max_entries: int,
+        max_bytes: int,
+        stripes: StripeFilter | None = None,
     ) -> list[Location]:
         entries = self._entries.get(ledger_id, {})
         found: list[Location] = []
         size = 0
+        wanted: int = first
         while len(found) < max_entries:
-            location = entries.get(EntryId(first + len(found)))
+            location = entries.get(EntryId(wanted))
+            wanted = wanted + 1 if stripes is None else stripes.after(wanted)
             if location is None:
                 break
             if not found or location != found[-1]:
@@ -86,10 +96,34 @@ class MemoryIndex:
         return iter(sorted(self._states.items()))
 
     def ledgers(self) -> Iterator[LedgerId]:
-        return iter(sorted(self._entries))
+        return (ledger_id for ledger_id in sorted(self._entries) if ledger_id in self._entries)
 
-    def usage(self) -> Iterator[tuple[FileId, LedgerId, int]]:
-        return iter([(file, ledger, size) for (file, ledger), size in sorted(self._usage.items())])
+    def last_ledger(self) -> LedgerId:
+        return max(self._entries, default=LedgerId(-1))
+
+    async def prefetch(self, ledger_id: LedgerId, entry_ids: range) -> None:
+        if entry_ids and entry_ids.start % 3 == 2:  # some lookups miss the cache
+            await asyncio.sleep(0)
+
+    async def prefetch_ledger(self, ledger_id: LedgerId) -> None:
+        await self.prefetch(ledger_id, range(ledger_id, ledger_id + 1))
+
+    def memory_bytes(self) -> int:
+        return 0
+
+    def usage(self, file_id: FileId, ledger_id: LedgerId) -> int:
+        return self._usage.get((file_id, ledger_id), 0)
+
+    def usage_of_file(self, file_id: FileId) -> Iterator[tuple[LedgerId, int]]:
+        rows = self._usage.items()
+        return iter(sorted((ledger, size) for (file, ledger), size in rows if file == file_id))
+
+    def usage_of_ledger(self, ledger_id: LedgerId) -> Iterator[tuple[FileId, int]]:
+        rows = self._usage.items()
+        return iter(sorted((file, size) for (file, ledger), size in rows if ledger == ledger_id))
+
+    async def file_bytes(self) -> dict[FileId, int]:
+        return {file_id: size for file_id, size in sorted(self._file_bytes.items()) if size}
 
     def node_state(self) -> bytes | None:
         return self._node_state
@@ -113,6 +147,7 @@ class MemoryIndex:
                 self._usage[pair] = size
             else:
                 self._usage.pop(pair, None)
+        self._file_bytes.update(batch.file_bytes)
         if batch.node_state is not None:
             self._node_state = batch.node_state
         if batch.files is not None:

@@ -358,12 +358,12 @@ CATALOG: tuple[Mutant, ...] = (
         "the position stored with the index runs ahead of its contents",
         (
             "bookie/indexer.py",
-            "        pairs = self._count(batch, sums)\n",
+            "        try:\n            self._files.usage.write(batch)\n",
             "        for item in reversed(waiting):\n"
             "            if isinstance(item, LogPosition):\n"
             "                batch.position = item\n"
             "                break\n"
-            "        pairs = self._count(batch, sums)\n",
+            "        try:\n            self._files.usage.write(batch)\n",
         ),
         workload="log",
     ),
@@ -451,7 +451,13 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "group_in_striped_ledger",
         "R22: a group goes to the write set of its first entry, though the others have their own",
-        ("ledger/writer.py", "metadata.ensemble_size > metadata.write_quorum", "False"),
+        ("ledger/writer.py", "= metadata.is_striped", "= False"),
+        workload="log",
+    ),
+    _mutant(
+        "recovery_ignores_stripes",
+        "R3: recovery looks for an entry as if each stripe had one entry",
+        ("ledger/recovery.py", "= metadata.stripe_entries", "= 1"),
         workload="log",
     ),
     _mutant(

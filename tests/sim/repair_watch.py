@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ledger.wire import ReadRequest
+from bookie.log_record import PENDING
+from magnetar.errors import CorruptRecord
 from metadata.ledgers import LedgerMetadata, LedgerState
 
 if TYPE_CHECKING:
@@ -21,15 +23,25 @@ def promised(ledger: LedgerMetadata) -> set[tuple[str, int]]:
     closed = ledger.state is LedgerState.CLOSED
     end = ledger.last_entry + 1 if closed else ledger.fragments[-1].first_entry
     return {
-        (ledger.fragment_for(entry).ensemble[(entry + offset) % ledger.ensemble_size], entry)
+        (ledger.fragment_for(entry).ensemble[slot % ledger.ensemble_size], entry)
         for entry in range(end)
-        for offset in range(ledger.write_quorum)
+        for stripe in [entry // ledger.stripe_entries]
+        for slot in range(stripe, stripe + ledger.write_quorum)
     }
 
 
 def _serves(bookie: BookieProcess, ledger_id: int, entry_id: int) -> bool:
-    storage, request = bookie.storage, ReadRequest(ledger_id, entry_id, 1, 1)
-    return bool(storage.reader.read(storage._table.get(ledger_id), request).entries)
+    storage = bookie.storage
+    ledger = storage._table.get(ledger_id)
+    if ledger.deleted:
+        return False
+    if entry_id in ledger.recent:
+        return ledger.recent[entry_id].stage != PENDING
+    with suppress(CorruptRecord):
+        for location in storage.index.locate(ledger_id, entry_id, 1, 0):
+            header, _ = storage.files.read_now(location)
+            return header.ledger_id == ledger_id and entry_id in header.entry_ids
+    return False
 
 
 class RepairWatch:

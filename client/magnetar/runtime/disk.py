@@ -22,6 +22,9 @@ class OutOfResources(StorageError):
     """The process has run out of file descriptors or memory. The operation can succeed later."""
 
 
+ByteRange = tuple[int, int]
+"""An offset and a length."""
+
 OnAppended = Callable[[BaseException | None], None]
 """A callback for the outcome of an append: None if it is durable, and otherwise the error."""
 
@@ -52,6 +55,14 @@ class AppendFile(Protocol):
 
     def read_at(self, offset: int, length: int) -> bytes:
         """Read `length` bytes at `offset`, or fewer if the file ends first. Raises StorageError."""
+
+    async def read_ranges(
+        self, ranges: Sequence[ByteRange], *, urgent: bool = False
+    ) -> list[bytes]:
+        """Read each range like `read_at`, without making the event loop wait for the device.
+
+        An `urgent` read does not wait for ordinary ones. The file must not be deleted meanwhile.
+        """
 
     async def truncate_and_sync(self, length: int) -> None: ...
 

@@ -1,6 +1,6 @@
 """A `Disk` backed by a real folder.
 
-One thread runs everything that may wait for the device: writes, and syncs of files and folders.
+One thread runs the writes, and the syncs of files and folders. `file_reads` has the reads.
 These system calls release the GIL, so the event loop keeps running. Each result returns to the loop
 in one `call_soon_threadsafe`. A second thread deletes files, so that appends do not wait for
 deletions.
@@ -23,7 +23,8 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from magnetar.errors import CorruptRecord, DiskFailure
-from magnetar.runtime.disk import AppendFile, DiskFull, OnAppended, OutOfResources
+from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
+from magnetar.runtime.file_reads import FileReads, read_fully
 from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
 
@@ -35,6 +36,8 @@ OPEN_FILES: Final = 256
 """The default limit on the files that one disk keeps open."""
 FREE_STEP_BYTES: Final = 8 << 20
 _FREEING_PAUSE_S: Final = 0.01
+SLOW_WRITE_S: Final = 0.02
+"""Once a write has taken this long, reads give way until it ends."""
 
 T = TypeVar("T")
 _OnResult = Callable[[Any, BaseException | None], None]
@@ -48,6 +51,12 @@ class _DiskThread:
         self._jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
         self._name = name
         self._thread: threading.Thread | None = None
+        self._busy_since_s: float | None = None
+
+    def is_slow(self) -> bool:
+        """Return whether the current call has taken long. Any thread may ask."""
+        since_s = self._busy_since_s
+        return since_s is not None and time.monotonic() - since_s >= SLOW_WRITE_S
 
     def submit(self, call: Callable[[], object], on_result: _OnResult) -> None:
         """Run `call` in the thread, then call `on_result(result, error)` on the event loop."""
@@ -85,10 +94,12 @@ class _DiskThread:
         while (job := self._jobs.get()) is not None:
             call, on_result, loop = job
             result, error = None, None
+            self._busy_since_s = time.monotonic()
             try:
                 result = call()
             except BaseException as caught:
                 error = caught
+            self._busy_since_s = None
             try:  # noqa: SIM105 (the loop waits for the GIL until this thread blocks again)
                 loop.call_soon_threadsafe(on_result, result, error)
             except RuntimeError:  # the loop is closed
@@ -126,13 +137,20 @@ class FileAppendFile(AppendFile):
     """
 
     def __init__(
-        self, name: str, path: Path, descriptor: int, thread: _DiskThread, descriptors: _Descriptors
+        self,
+        name: str,
+        path: Path,
+        descriptor: int,
+        thread: _DiskThread,
+        descriptors: _Descriptors,
+        reads: FileReads,
     ) -> None:
         self._name = name
         self._path = path
         self._descriptor = descriptor
         self._thread = thread
         self._descriptors = descriptors
+        self._reads = reads
         self._writes = 0
         self._size_bytes = os.fstat(descriptor).st_size
         self._failed = False
@@ -165,17 +183,24 @@ class FileAppendFile(AppendFile):
         Raises CorruptRecord and OutOfResources.
         """
         try:
-            descriptor = self._opened()
-            data = os.pread(descriptor, length, offset)
-            while len(data) < length:
-                more = os.pread(descriptor, length - len(data), offset + len(data))
-                if not more:
-                    break
-                data += more
-            return data
+            return read_fully(self._opened(), offset, length)
         except OSError as error:
-            kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
-            raise kind(f"cannot read {self._name} at offset {offset}: {error}") from error
+            raise self._unreadable(offset, error) from error
+
+    async def read_ranges(
+        self, ranges: Sequence[ByteRange], *, urgent: bool = False
+    ) -> list[bytes]:
+        """Read from the page cache or on a thread. Raises CorruptRecord and OutOfResources."""
+        try:
+            return await self._reads.read(self._path, self._opened(), ranges, urgent=urgent)
+        except OSError as error:
+            raise self._unreadable(ranges[0][0], error) from error
+        except RuntimeError as error:  # no thread can be started
+            raise OutOfResources(f"cannot read {self._name}: {error}") from error
+
+    def _unreadable(self, offset: int, error: OSError) -> OutOfResources | CorruptRecord:
+        kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
+        return kind(f"cannot read {self._name} at offset {offset}: {error}")
 
     async def truncate_and_sync(self, length: int) -> None:
         """Truncate the file to `length` bytes, durably. Raises DiskFailure."""
@@ -279,6 +304,7 @@ class FileDisk:
         self._lock = _locked(root / _LOCK_NAME)
         self._thread = _DiskThread(f"disk-{root.name}")
         self._remover = _DiskThread(f"unlink-{root.name}")
+        self._reads = FileReads(root.name, self._thread.is_slow)
 
     @property
     def root(self) -> Path:
@@ -314,13 +340,13 @@ class FileDisk:
             return descriptor
 
         descriptor = await self._thread.run(lambda: _translated(f"create {name}", make))
-        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors)
+        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors, self._reads)
 
     async def open(self, name: str) -> FileAppendFile:
         """Open a file for reading and appending. Raises FileNotFoundError."""
         path = self._path(name)
         descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors)
+        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors, self._reads)
 
     async def unlink(self, name: str) -> None:
         """Delete a file durably, and free its space."""
@@ -353,6 +379,7 @@ class FileDisk:
         """Wait for queued operations, stop the threads and unlock the folder."""
         self._thread.stop()
         self._remover.stop()
+        self._reads.close()
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
