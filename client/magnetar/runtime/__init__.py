@@ -12,6 +12,7 @@ simulator can pass deterministic ones.
 - `pem`: reads certificates and private keys.
 - `disk`: the `Disk` interface.
 - `allocator`: keeps freed memory for the next large frames.
+- `cycles`: frees a server's closed topics and connections without the garbage collector.
 - `file_disk`: a `Disk` backed by a real folder.
 - `object_store`: the `ObjectStore` interface.
 - `folder_store`: an `ObjectStore` backed by a real folder.
