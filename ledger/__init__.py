@@ -13,6 +13,7 @@ The protocol, as state machines and functions without I/O:
 - ``ensemble_change``: metadata updates for ensemble changes and closing
 - ``recovery``: ledger recovery
 - ``reader``: reads a range of entries
+- ``stripe_sizer``, ``read_sizer``: fit stripes and striped reads to the sizes of the entries
 - ``placement``: chooses the bookies for an ensemble
 - ``invariant``: asserts the protocol's rules
 
@@ -24,6 +25,7 @@ The asyncio layer that runs them:
 - ``fresh_id``: allocates ledger ids
 - ``open_writers``: pauses the confirmations of all writers, for a backup
 - ``health``: quarantines failed bookies
+- ``read_health``: remembers slow bookies, and limits speculative reads
 - ``overload``: retries adds to overloaded bookies
 - ``limits``: settings
 

@@ -32,6 +32,7 @@ class AckTracker:
         "_late",
         "_masks",
         "_sizes",
+        "_stripe_entries",
         "_tracked",
         "ack_quorum",
         "behind_bytes",
@@ -42,7 +43,10 @@ class AckTracker:
         "pending_bytes",
     )
 
-    def __init__(self, quorums: Quorums, last_add_confirmed: EntryId = NO_ENTRY_ID) -> None:
+    def __init__(
+        self, quorums: Quorums, last_add_confirmed: EntryId = NO_ENTRY_ID, stripe_entries: int = 1
+    ) -> None:
+        self._stripe_entries = stripe_entries
         self._masks = write_masks(quorums.ensemble_size, quorums.write_quorum)
         self.ensemble_size = quorums.ensemble_size
         self.ack_quorum = quorums.ack_quorum
@@ -75,9 +79,10 @@ class AckTracker:
             self._acknowledge_late(slot, bit, entry_id)
             return False
         self._acked[entry_id] = acked = acked | bit
+        mask = self._masks[entry_id // self._stripe_entries % self.ensemble_size]
         return (
             entry_id == self.last_add_confirmed + 1
-            and (acked & self._masks[entry_id % self.ensemble_size]).bit_count() >= self.ack_quorum
+            and (acked & mask).bit_count() >= self.ack_quorum
         )
 
     def _acknowledge_late(self, slot: int, bit: int, entry_id: int) -> None:
@@ -97,7 +102,7 @@ class AckTracker:
         masks, size, quorum, acked = self._masks, self.ensemble_size, self.ack_quorum, self._acked
         entry_id = self.last_add_confirmed + 1
         while (acks := acked.get(entry_id)) is not None:
-            mask = masks[entry_id % size]
+            mask = masks[entry_id // self._stripe_entries % size]
             if (acks & mask).bit_count() < quorum:
                 break
             del acked[entry_id]

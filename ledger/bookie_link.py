@@ -33,6 +33,7 @@ from ledger.handshake import (
     GROUP_ADDS,
     NONCE_BYTES,
     STATE_ADDS,
+    STRIPE_READS,
     ClientHandshake,
     HandshakeState,
 )
@@ -131,6 +132,7 @@ class BookieLink:
         """
         self._handshake: ClientHandshake | None = None
         self._takes_state = self._takes_batches = self._takes_groups = False
+        self._takes_filters = False
         self._batch: list[AddRequest] | None = None
         """The unsent adds with the latest request ids, or None if no batch is being collected."""
         self._batch_bytes = 0
@@ -152,6 +154,11 @@ class BookieLink:
     def has_pending(self) -> bool:
         """Whether any request is waiting for its reply."""
         return bool(self._adds or self._reads)
+
+    @property
+    def takes_filters(self) -> bool:
+        """Whether the bookie is known to support reads with a `StripeFilter`."""
+        return self._takes_filters and self.state is LinkState.READY
 
     def submit_add(self, request: AddRequest, on_reply: Callable[[Status], None]) -> None:
         """Send an add. If it cannot be sent, `on_reply` receives UNKNOWN or OVERLOADED."""
@@ -304,6 +311,7 @@ class BookieLink:
         self._takes_state = bool(handshake.features & STATE_ADDS)
         self._takes_batches = bool(handshake.features & ADD_BATCHES)
         self._takes_groups = bool(handshake.features & GROUP_ADDS)
+        self._takes_filters = bool(handshake.features & STRIPE_READS)
         early = self._early
         self._mark_alive()
         for parts in early:

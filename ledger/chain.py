@@ -14,7 +14,7 @@ certainly not part of that ledger, and go to the next one in order. If another p
 ledger first, their outcome is unknown and the chain is permanently fenced (M3).
 
 Entries that are appended in one turn of the event loop, or while `MAX_GROUPS_IN_FLIGHT` are in
-flight, are sent as one group (R22).
+flight, are sent as one group (R22). In a striped ledger, a group ends with its stripe.
 
 A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
 past its limits (M8).
@@ -37,6 +37,7 @@ from ledger.fresh_id import ReservedId
 from ledger.invariant import invariant
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
+from ledger.stripe_sizer import StripeSizer
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
     AlreadyClosed,
@@ -49,6 +50,7 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.ids import EntryId, LedgerId
+from metadata.levels import LONG_STRIPES
 
 OnAppended = Callable[[Position | LedgerError], None]
 """The callback of an append. Callbacks run once each, in the order of the appends.
@@ -188,6 +190,7 @@ class LedgerChain:
         self.reserved_id: ReservedId | None = None
         """An id that was reserved for the next ledger."""
         self.pending_bytes = 0
+        self.stripes = StripeSizer(ledgers.clock, ledgers.limits.max_stripe_entries)
 
     @property
     def blocked_reason(self) -> str | None:
@@ -249,9 +252,8 @@ class LedgerChain:
         if not writer.takes_groups:
             return Room(1)
         room = self._room_in(writer, self._opened_s)
-        return (
-            Room(min(room.entries, MAX_GROUP_ENTRIES), room.size_bytes) if min(room) > 0 else Room()
-        )
+        entries = writer.stripe_room if writer.is_striped else MAX_GROUP_ENTRIES
+        return Room(min(room.entries, entries), room.size_bytes) if min(room) > 0 else Room(entries)
 
     def _send_group(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
         """Return whether the ledger takes more entries."""
@@ -260,11 +262,21 @@ class LedgerChain:
         except LedgerError:
             return False  # the writer has just stopped, which is about to be handled
         self._in_flight.append(len(group))
-        if min(self._room_in(writer, self._opened_s)) > 0 or not self._ledgers.metadata_available:
+        has_room = min(self._room_in(writer, self._opened_s)) > 0
+        if writer.is_striped and self._needs_other_stripes(writer, group):
+            has_room = False
+        if has_room or not self._ledgers.metadata_available:
             return True
         self._roll_wanted = True
         self._kick()
         return False
+
+    def _needs_other_stripes(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
+        return (
+            self.stripes.record(entries=len(group), size_bytes=sum(map(len, group)))
+            and self._ledgers.level >= LONG_STRIPES
+            and self.stripes.claim_rollover(writer.metadata.stripe_entries)
+        )
 
     def _added(self, result: EntryId | LedgerError) -> None:
         """Handle the writer's result for the oldest add in flight."""
@@ -591,7 +603,9 @@ class LedgerChain:
             self._wake.clear()
             reserved, self.reserved_id = self.reserved_id, None
             try:
-                writer = await self._ledgers.create(self._quorums(), self._properties, reserved)
+                writer = await self._ledgers.create(
+                    self._quorums(), self._properties, reserved, self.stripes.stripe_entries
+                )
             except (NotEnoughBookies, ConnectionLoss) as error:
                 if not self._pending and self._snapshot is None:
                     break

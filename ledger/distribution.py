@@ -12,7 +12,7 @@ from magnetar.ids import EntryId
 def write_sets(ensemble_size: int, write_quorum: int) -> tuple[tuple[int, ...], ...]:
     """Return all write sets of an ensemble, each as a tuple of ensemble indexes.
 
-    An entry uses the write set at index `entry_id % ensemble_size`.
+    An entry uses the write set at index `entry_id // stripe_entries % ensemble_size`.
     """
     return tuple(
         tuple((first + offset) % ensemble_size for offset in range(write_quorum))
@@ -28,9 +28,20 @@ def write_masks(ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
     )
 
 
-def write_set(entry_id: EntryId, ensemble_size: int, write_quorum: int) -> tuple[int, ...]:
+def write_set(
+    entry_id: EntryId, ensemble_size: int, write_quorum: int, stripe_entries: int
+) -> tuple[int, ...]:
     """Return the ensemble indexes of the `write_quorum` bookies that store the entry (R3)."""
-    return write_sets(ensemble_size, write_quorum)[entry_id % ensemble_size]
+    return write_sets(ensemble_size, write_quorum)[entry_id // stripe_entries % ensemble_size]
+
+
+def stripe_ends(last_entry: int, ensemble_size: int, stripe_entries: int) -> list[int]:
+    """Return the last entry of each write set up to `last_entry`, in descending order.
+
+    The id is negative for a write set that has no entry yet.
+    """
+    before = last_entry - last_entry % stripe_entries - 1
+    return [last_entry, *(before - back * stripe_entries for back in range(ensemble_size - 1))]
 
 
 class QuorumCoverage:

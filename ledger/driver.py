@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from ledger.bookie_client import BookieClient
@@ -51,7 +52,7 @@ from metadata.ledgers import (
     LedgerRepository,
     LedgerState,
 )
-from metadata.levels import ENTRY_GROUPS, LEVEL, SteadyLevel
+from metadata.levels import ENTRY_GROUPS, LEVEL, LONG_STRIPES, SteadyLevel
 from metadata.restorations import Restorations
 from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -159,7 +160,7 @@ class LedgerStore:
         self._placement = Placement(random)
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
-        self.range_reader = RangeReader(client, self._health)
+        self.range_reader = RangeReader(client, clock, self.limits)
         self.fresh_ids = FreshIds(ledgers, client, clock, follows_clock=ids_follow_clock)
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
@@ -184,8 +185,11 @@ class LedgerStore:
         quorums: Quorums,
         properties: tuple[tuple[str, str], ...] = (),
         reserved: ReservedId | None = None,
+        stripe_entries: int = 1,
     ) -> LedgerWriterHandle:
         """Create a ledger. If too few bookies are writable, use a smaller ensemble than requested.
+
+        `stripe_entries` applies only to a striped ledger, and once all servers can read it.
 
         Raises NotEnoughBookies if the writable bookies cannot form an ack quorum. Also raises
         ConnectionLoss and SessionExpired.
@@ -194,6 +198,8 @@ class LedgerStore:
         if reserved is not None and reserved.connection == self.fresh_ids.connection:
             ledger_id = reserved.ledger_id
         metadata = await self._planned(quorums, properties, ledger_id)
+        if metadata.is_striped and self.level >= LONG_STRIPES:
+            metadata = replace(metadata, stripe_entries=stripe_entries)
         try:
             version = await self._records.repository.create(metadata)
         except AlreadyExists as error:

@@ -70,6 +70,8 @@ class FramedBookieClient:
 
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
         link = self._links.get(bookie) or self._open(bookie)
+        if request.stripes is not None and not link.takes_filters:
+            request = request.without_filter()
         future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
         request_id = link.next_request_id()
         link.submit_read(request_id, encode_read(request_id, request), partial(_settle, future))
@@ -147,9 +149,9 @@ def _verified(request: ReadRequest, reply: ReadReply) -> ReadReply:
     invalid, return a reply with the status UNKNOWN.
     """
     entries = reply.entries[: request.max_entries]
+    wanted = request.entry_ids()
     for number, entry in enumerate(entries):
-        wanted = request.first_entry_id + number
-        if entry.entry_id != wanted or not entry.verify(request.ledger_id):
+        if entry.entry_id != next(wanted, None) or not entry.verify(request.ledger_id):
             entries = entries[:number]
             if not entries:
                 return ReadReply(Status.UNKNOWN)

@@ -43,7 +43,9 @@ ADD_BATCHES: Final = 2
 """The handshake feature bit for ADD_BATCH frames. It implies `STATE_ADDS`."""
 GROUP_ADDS: Final = 4
 """The handshake feature bit for adds of a group of entries. It implies `ADD_BATCHES`."""
-FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS
+STRIPE_READS: Final = 8
+"""The handshake feature bit for reads with a `StripeFilter`."""
+FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS | STRIPE_READS
 """The optional protocol features that this version supports, as a bit mask.
 
 A connection uses only the features that both sides support.

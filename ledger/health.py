@@ -1,4 +1,4 @@
-"""Tracks the bookies that have recently failed requests of this process."""
+"""Tracks the bookies that have recently failed adds of this process."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ class BookieHealth:
         self._clock = clock
         self._limits = limits
         self._failures: dict[BookieId, _Failure] = {}
-        self._suspects: dict[BookieId, float] = {}
 
     def failed(self, bookie: BookieId) -> None:
         """Quarantine a bookie that failed an add, unless it is already quarantined."""
@@ -44,20 +43,6 @@ class BookieHealth:
             if now < known.until_s + limits.quarantine_max_s:
                 pause_s = min(known.pause_s * 2, limits.quarantine_max_s)
         self._failures[bookie] = _Failure(incarnation, now + pause_s, pause_s)
-
-    def suspect(self, bookie: BookieId) -> None:
-        """Record that the bookie failed a read, so that reads try it last for a while."""
-        self._suspects[bookie] = self._clock.monotonic_s() + self._limits.quarantine_min_s
-
-    def suspects(self) -> list[BookieId]:
-        """Return the bookies that reads should try last."""
-        if not self._suspects:
-            return []
-        now = self._clock.monotonic_s()
-        self._suspects = {
-            bookie: until_s for bookie, until_s in self._suspects.items() if now < until_s
-        }
-        return [*self._suspects]
 
     def writable(self, *, state: bool = False) -> list[Candidate]:
         """Return the writable bookies. Quarantined bookies, which failed recently, come last.

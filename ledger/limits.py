@@ -85,6 +85,19 @@ class LedgerLimits:
         "Maximum number of fragments in one ledger. Each ensemble change adds one; above this, a"
         " new ledger is started.",
     )
+    max_stripe_entries: int = setting(
+        256,
+        1,
+        1_024,
+        "Maximum number of consecutive entries that a striped ledger stores on the same bookies.",
+    )
+    speculative_read_min_s: float = setting(
+        0.02,
+        0.001,
+        600,
+        "Minimum wait for a bookie before a read also asks another copy. The wait is longer if the"
+        " other bookies are slow too.",
+    )
     max_pending_bytes: int = setting(
         64 * MIB,
         64 * 1024,

@@ -51,11 +51,14 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 
+SAMPLED_LEDGERS: Final = 2
+"""A new owner fits its first stripes to the entries of this many ledgers."""
 MAX_OPEN_READERS: Final = 64
 TRIM_BATCH_SIZE: Final = 1_000
 """The maximum number of ledgers that one metadata write trims from a topic."""
@@ -108,6 +111,9 @@ class ManagedLog(LogPositions):
             self._room_in,
             self._fence,
         )
+        for info in owned.record.ledgers[-SAMPLED_LEDGERS:]:
+            if info.entries > 0 and info.size_bytes:
+                self._chain.stripes.record(entries=info.entries, size_bytes=info.size_bytes)
         self.last_confirmed = _last_of(owned.record)
         """The position of the last stored entry, or BEFORE_FIRST if there is none."""
         self.last_append_ms = 0
@@ -471,6 +477,7 @@ class ManagedLog(LogPositions):
         self.state.fence(error)
         self.schedule.fence(error)
         self._on_fenced(error)
+        free_when_unused(self, self.state, self.schedule)
 
     # -- ChainRecorder -------------------------------------------------------------------------
 

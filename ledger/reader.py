@@ -1,8 +1,11 @@
 """Reads a range of entries, as a state machine without I/O.
 
 An entry is requested from the bookies of its write set, one after the other, until one returns it.
-If the ensemble is larger than the write quorum, no bookie has all the entries. The range is then
-split into *runs*, each short enough for one bookie to serve. The runs are read in parallel.
+The caller can ask the next one early, with `speculate`.
+
+If the ensemble is larger than the write quorum, a bookie has only a *run* of up to Qw consecutive
+stripes, and a read ends with that run. If many runs fit into the read, it is *scattered* instead: a
+few bookies that cover all write sets each get one request, for their stripes of the whole range.
 
 A failed read gives EntryNotFound if the whole write set reports the entry as absent, and
 EntryUnknown otherwise (R16). The caller must limit the range to confirmed entries (R15).
@@ -10,49 +13,56 @@ EntryUnknown otherwise (R16). The caller must limit the range to confirmed entri
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ledger.distribution import write_set
 from ledger.invariant import invariant
-from ledger.wire import NEGATIVES, ReadReply, ReadRequest, Status, StoredEntry
+from ledger.wire import NEGATIVES, ReadReply, ReadRequest, Status, StoredEntry, StripeFilter
 from magnetar.errors import EntryDamaged, EntryNotFound, EntryUnknown, LedgerError, LedgerNotFound
 from magnetar.ids import BookieId, EntryId
-from metadata.ledgers import Fragment, LedgerMetadata
+from metadata.ledgers import LedgerMetadata
 
-MAX_PARALLEL_RUNS: Final = 16
+SHARE_MARGIN: Final = 1.5
+"""A bookie may return this many times its share of the bytes of a scattered read."""
+ROTATIONS_PER_SHIFT: Final = 8
+"""After this many rotations through the ensemble, a run is cut after one stripe.
+
+If Qw divides E, the same few bookies would otherwise serve all runs.
+"""
 LOST: Final = (EntryDamaged, EntryNotFound, LedgerNotFound)
 """The read errors that mean that an entry is lost, and not merely unavailable."""
 
 
-class RunRead(NamedTuple):
-    """A request to one bookie for a sub-range of the entries to read.
+@dataclass(slots=True)
+class _Part:
+    """The entries of the range that have the write set `slots`, and the progress of their read."""
 
-    `run` is the index of the sub-range. Pass it to `RangeRead.on_reply` with the reply.
-    """
+    first: EntryId
+    slots: tuple[int, ...]
+    tried: list[int] = field(default_factory=list)
+    pending: int = 0
+    is_read: bool = False
 
-    run: int
+    def can_ask(self, slot: int) -> bool:
+        return slot in self.slots and slot not in self.tried
+
+
+class BookieRead(NamedTuple):
+    """A request to one bookie. Pass it to `RangeRead.on_reply` with the reply."""
+
     bookie: BookieId
     request: ReadRequest
-
-
-@dataclass(slots=True)
-class _Run:
-    """A range of entries that one bookie can serve, and the progress of reading it."""
-
-    first: int
-    last: int
-    fragment: Fragment
-    tried: list[BookieId] = field(default_factory=list)
-    negatives: int = 0
-    damaged: int = 0
-    entries: tuple[StoredEntry, ...] = ()
-    settled: bool = False
+    parts: Sequence[_Part]
 
 
 class RangeRead:
-    """Reads one range of one ledger. The bookies in `suspects` are tried last."""
+    """Reads one range of one ledger, up to the end of its first fragment.
+
+    `fitting_entries` is an estimate of how many entries fit into `max_bytes`. In all methods, the
+    bookies in `suspects` are tried last.
+    """
 
     def __init__(
         self,
@@ -61,7 +71,7 @@ class RangeRead:
         last_entry: EntryId,
         max_entries: int,
         max_bytes: int,
-        suspects: Collection[BookieId] = (),
+        fitting_entries: int = 0,
     ) -> None:
         invariant(
             0 <= first_entry <= last_entry,
@@ -70,89 +80,130 @@ class RangeRead:
         )
         self._metadata = metadata
         self._max_bytes = max_bytes
-        self._suspects = suspects
-        wanted_last = min(last_entry, first_entry + max(1, max_entries) - 1)
-        self._runs = self._cut(first_entry, wanted_last)
+        self._first = first_entry
+        self._end = min(last_entry + 1, first_entry + max(1, max_entries))
+        for fragment in metadata.fragments:
+            if first_entry < fragment.first_entry < self._end:
+                self._end = fragment.first_entry
+        self.ensemble = metadata.fragment_for(first_entry).ensemble
+        self._parts = [self._part_from(first_entry)]
+        if metadata.is_striped:
+            self._scatter(min(self._end - first_entry, fitting_entries))
+        self._found: dict[int, StoredEntry] = {}
+        self._negatives = 0
+        self._damaged = 0
 
-    def _cut(self, first_entry: int, last_entry: int) -> list[_Run]:
-        metadata, at = self._metadata, first_entry
-        runs: list[_Run] = []
-        fragments = metadata.fragments
-        striped = metadata.ensemble_size > metadata.write_quorum
-        index = fragments.index(metadata.fragment_for(EntryId(at)))
-        while at <= last_entry and len(runs) < (MAX_PARALLEL_RUNS if striped else 1):
-            following = fragments[index + 1] if index + 1 < len(fragments) else None
-            last = last_entry
-            if following is not None:
-                last = min(last, following.first_entry - 1)
-            if striped:
-                last = min(last, at + metadata.write_quorum - 1)
-            runs.append(_Run(at, last, fragments[index]))
-            at = last + 1
-            if following is not None and at >= following.first_entry:
-                index += 1
-        return runs
-
-    def begin(self) -> list[RunRead]:
-        """Return the first read requests, one for each sub-range that is read in parallel."""
-        return [
-            run_read for number in range(len(self._runs)) if (run_read := self._next_read(number))
-        ]
-
-    def _preferred(self, run: _Run) -> list[BookieId]:
-        """Return the bookies that store entries of the given sub-range, in the order to try them.
-
-        The bookie that has the whole sub-range comes first. Bookies that recently failed a read
-        come last.
-        """
+    def _part_from(self, first: EntryId) -> _Part:
         metadata = self._metadata
-        slots = write_set(EntryId(run.first), metadata.ensemble_size, metadata.write_quorum)
-        bookies = [run.fragment.ensemble[slot] for slot in reversed(slots)]
-        return sorted(bookies, key=lambda bookie: bookie in self._suspects)
+        slots = write_set(
+            first, metadata.ensemble_size, metadata.write_quorum, metadata.stripe_entries
+        )
+        return _Part(first, slots)
 
-    def _next_read(self, number: int) -> RunRead | None:
-        run = self._runs[number]
-        for bookie in self._preferred(run):
-            if bookie not in run.tried:
-                run.tried.append(bookie)
-                request = ReadRequest(
-                    self._metadata.ledger_id,
-                    EntryId(run.first),
-                    run.last - run.first + 1,
-                    self._max_bytes,
-                )
-                return RunRead(number, bookie, request)
-        run.settled = True
-        return None
+    def _scatter(self, entries: int) -> None:
+        """Split the range by write set, if that takes fewer requests than reading its runs."""
+        length = self._metadata.stripe_entries
+        size = self._metadata.ensemble_size
+        if entries >= (size + self._metadata.write_quorum) * length:
+            self._end = self._first + entries
+            start = self._first - self._first % length
+            self._parts += [self._part_from(EntryId(start + at * length)) for at in range(1, size)]
 
-    def on_reply(self, number: int, reply: ReadReply) -> list[RunRead]:
-        """Process a bookie's reply for sub-range `number`, and return the next requests to send."""
-        run = self._runs[number]
-        if reply.entries and reply.entries[0].entry_id == run.first:
-            wanted = run.last - run.first + 1
-            run.entries = reply.entries[:wanted]
-            run.settled = True
+    def begin(self, suspects: Collection[BookieId] = ()) -> list[BookieRead]:
+        """Return the first requests."""
+        return self._ask(self._parts, suspects)
+
+    def can_speculate(self, without: Collection[BookieId] = ()) -> bool:
+        """Return whether a bookie that has not been asked has entries that are still missing."""
+        return any(
+            part.can_ask(slot) and self.ensemble[slot] not in without
+            for part in self._parts
+            if not part.is_read
+            for slot in part.slots
+        )
+
+    def speculate(self, suspects: Collection[BookieId] = ()) -> list[BookieRead]:
+        """Return requests for another copy of what is missing. Earlier requests stay valid."""
+        return self._ask([part for part in self._parts if not part.is_read], suspects)
+
+    def _ask(self, parts: Sequence[_Part], suspects: Collection[BookieId]) -> list[BookieRead]:
+        reads: list[BookieRead] = []
+        while parts:
+            slot = self._next_slot(parts[0], suspects)
+            if slot is None:
+                parts = parts[1:]
+                continue
+            served = [part for part in parts if part.can_ask(slot)]
+            parts = [part for part in parts if not part.can_ask(slot)]
+            for part in served:
+                part.tried.append(slot)
+                part.pending += 1
+            reads.append(BookieRead(self.ensemble[slot], self._request(slot, served), served))
+        return reads
+
+    def _next_slot(self, part: _Part, suspects: Collection[BookieId]) -> int | None:
+        # The last bookie of a write set has the most of the following stripes.
+        untried = [slot for slot in reversed(part.slots) if slot not in part.tried]
+        for slot in untried:
+            if self.ensemble[slot] not in suspects:
+                return slot
+        return untried[0] if untried else None
+
+    def _request(self, slot: int, parts: Sequence[_Part]) -> ReadRequest:
+        metadata = self._metadata
+        first = parts[0].first
+        if len(self._parts) == 1:
+            end = min(self._end, self._run_end(slot)) if metadata.is_striped else self._end
+            return ReadRequest(metadata.ledger_id, first, end - first, self._max_bytes)
+        share = min(1.0, SHARE_MARGIN * len(parts) / len(self._parts))
+        return ReadRequest(
+            metadata.ledger_id,
+            first,
+            max_entries=self._end - first,
+            max_bytes=int(share * self._max_bytes),
+            stripes=StripeFilter(
+                stripe_entries=metadata.stripe_entries,
+                ensemble_size=metadata.ensemble_size,
+                mask=sum(1 << part.slots[0] for part in parts),
+            ),
+        )
+
+    def _run_end(self, slot: int) -> int:
+        length = self._metadata.stripe_entries
+        stripe = self._first // length
+        period = ROTATIONS_PER_SHIFT * self._metadata.ensemble_size + 1
+        stripes = min(self._parts[0].slots.index(slot) + 1, period - stripe % period)
+        return (stripe + stripes) * length
+
+    def on_reply(
+        self, read: BookieRead, reply: ReadReply, suspects: Collection[BookieId] = ()
+    ) -> list[BookieRead]:
+        """Process a bookie's reply, and return the next requests to send."""
+        first = read.request.first_entry_id
+        has_entries = bool(reply.entries) and reply.entries[0].entry_id == first
+        for part in read.parts:
+            part.pending -= 1
+            part.is_read |= has_entries
+        if has_entries:
+            self._found.update({entry.entry_id: entry for entry in reply.entries})
             return []
-        if reply.status in NEGATIVES:
-            run.negatives += 1
-        elif reply.status is Status.DAMAGED:
-            run.damaged += 1
-        run_read = self._next_read(number)
-        return [run_read] if run_read is not None else []
+        if first == self._first:  # a status describes only the first entry of its request
+            self._negatives += reply.status in NEGATIVES
+            self._damaged += reply.status is Status.DAMAGED
+        return self._ask([part for part in read.parts if not part.is_read], suspects)
 
     @property
     def finished(self) -> bool:
-        """Whether the read is done, so that `result` can be called.
-
-        The range is split into sub-ranges that are read in parallel. The result ends at the first
-        missing entry, so the read can be done while later sub-ranges are still pending.
-        """
-        for run in self._runs:
-            if not run.settled:
-                return False
-            if run.entries == () or run.entries[-1].entry_id != run.last:
-                return True
+        """Whether `result` can be called. Requests that it does not need may still be pending."""
+        for part in self._parts:
+            if not part.is_read:
+                return not part.pending
         return True
+
+    @property
+    def received_bytes(self) -> int:
+        """The size of the distinct entries that arrived, including those that `result` drops."""
+        return sum([len(entry.body) for entry in self._found.values()])
 
     def result(self) -> list[StoredEntry]:
         """Return the consecutive entries that were read, at least one.
@@ -161,26 +212,22 @@ class RangeRead:
         """
         found: list[StoredEntry] = []
         size_bytes = 0
-        for run in self._runs:
-            for entry in run.entries:
-                size_bytes += len(entry.body)
-                if found and size_bytes > self._max_bytes:
-                    return found
-                found.append(entry)
-            if not run.entries or run.entries[-1].entry_id != run.last:
+        for entry in map(self._found.get, range(self._first, self._end)):
+            if entry is None:
                 break
+            size_bytes += len(entry.body)
+            if found and size_bytes > self._max_bytes:
+                break
+            found.append(entry)
         if not found:
-            raise self._failure(self._runs[0])
+            raise self._failure()
         return found
 
-    def _failure(self, run: _Run) -> LedgerError:
-        place = f"entry {run.first} of ledger {self._metadata.ledger_id}"
-        if run.negatives == self._metadata.write_quorum:
-            return EntryNotFound(
-                f"{place} was not found on any of its bookies: {', '.join(run.tried)}"
-            )
-        if run.negatives + run.damaged == self._metadata.write_quorum:
-            return EntryDamaged(
-                f"{place} is damaged on {', '.join(run.tried)}, and there is no intact copy"
-            )
-        return EntryUnknown(f"cannot read {place} from any of its bookies: {', '.join(run.tried)}")
+    def _failure(self) -> LedgerError:
+        place = f"entry {self._first} of ledger {self._metadata.ledger_id}"
+        tried = ", ".join(self.ensemble[slot] for slot in self._parts[0].tried)
+        if self._negatives == self._metadata.write_quorum:
+            return EntryNotFound(f"{place} was not found on any of its bookies: {tried}")
+        if self._negatives + self._damaged == self._metadata.write_quorum:
+            return EntryDamaged(f"{place} is damaged on {tried}, and there is no intact copy")
+        return EntryUnknown(f"cannot read {place} from any of its bookies: {tried}")

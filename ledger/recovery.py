@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from ledger import ensemble_change
 from ledger.ack_tracker import AckTracker
-from ledger.distribution import QuorumCoverage, write_set
+from ledger.distribution import QuorumCoverage, stripe_ends, write_set
 from ledger.invariant import invariant
 from ledger.placement import Candidate, Placement
 from ledger.quorum import Quorums
@@ -148,6 +148,7 @@ class LedgerRecovery:
         self._candidates = [*candidates]
         self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
         self._ledger_id = metadata.ledger_id
+        self._stripe_entries = metadata.stripe_entries
         self._all_bookies = all_bookies
         self._start_ensemble = all_bookies or metadata.fragments[-1].ensemble
         self._start_entry = metadata.fragments[-1].first_entry
@@ -255,7 +256,7 @@ class LedgerRecovery:
             start = last.first_entry - 1  # the metadata may list the wrong bookies
         self._start_lac = EntryId(start)
         self._length_known = start < 0
-        self._acks = AckTracker(self._quorums, EntryId(start))
+        self._acks = AckTracker(self._quorums, EntryId(start), self._stripe_entries)
         self._next_read = start + 1
         return self._continue_reading()
 
@@ -277,7 +278,9 @@ class LedgerRecovery:
         )
         self._negatives = 0
         quorums = self._reading_quorums
-        slots = write_set(entry_id, quorums.ensemble_size, quorums.write_quorum)
+        slots = write_set(
+            entry_id, quorums.ensemble_size, quorums.write_quorum, self._stripe_entries
+        )
         self._reads_in_flight = len(slots)
         return tuple(SendRead(self._start_ensemble[slot], request) for slot in slots)
 
@@ -432,7 +435,8 @@ class LedgerRecovery:
         if self._all_bookies or lac < 0:
             return metadata
         fragment = metadata.fragment_for(lac)
-        newest = range(max(fragment.first_entry, lac - metadata.ensemble_size + 1), lac + 1)
+        ends = stripe_ends(lac, metadata.ensemble_size, self._stripe_entries)
+        newest = [entry_id for entry_id in ends if entry_id >= fragment.first_entry]
         if fragment.ensemble != self._start_ensemble or all(
             self._last_entries.get(slot, -1) >= entry_id
             for entry_id in newest
@@ -453,7 +457,9 @@ class LedgerRecovery:
 
     def _write_set(self, entry_id: int) -> tuple[int, ...]:
         quorums = self._quorums
-        return write_set(EntryId(entry_id), quorums.ensemble_size, quorums.write_quorum)
+        return write_set(
+            EntryId(entry_id), quorums.ensemble_size, quorums.write_quorum, self._stripe_entries
+        )
 
     def _targets(self, entry_id: int) -> tuple[Target, ...]:
         ensemble = self.metadata.fragments[-1].ensemble

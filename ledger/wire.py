@@ -9,6 +9,8 @@
                  links that agreed on it
     ADD_REPLY    u8 status | u32 count      covers `count` adds from the request id on
     READ         u64 ledger | i64 first entry | u32 max entries | u32 max bytes | u8 flags
+                 flags: 1 fence, 2 a `StripeFilter` follows, only on links that agreed on it:
+                 u32 stripe entries | u8 ensemble size | u64 mask
     READ_REPLY   u8 status | u32 count | count x
                  (i64 entry | i64 LAC | u32 digest | u32 length | body)
     READ_LAC     u64 ledger | u8 flags
@@ -22,8 +24,8 @@ Every decoder raises InvalidFrame on malformed bytes.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from itertools import pairwise
 from typing import Final
@@ -88,6 +90,7 @@ _ADD_BATCH = struct.Struct(">BQI")
 _BATCHED_ADD = struct.Struct(">QqqBII")
 _ADD_REPLY = struct.Struct(">BQBI")
 _READ = struct.Struct(">BQQqIIB")
+_STRIPE_FILTER = struct.Struct(">IBQ")
 _READ_REPLY = struct.Struct(">BQBI")
 _STORED = struct.Struct(">qqII")
 _READ_LAC = struct.Struct(">BQQB")
@@ -100,6 +103,7 @@ _GROUP_FLAG = 4
 _ADD_FLAGS: Final = _RECOVERY_FLAG | _STATE_FLAG | _GROUP_FLAG
 _FLAGS_AT: Final = _ADD.size - 5
 _FENCE_FLAG = 1
+_STRIPES_FLAG = 2
 _STATUSES: Final = {int(status): status for status in Status}
 
 
@@ -219,14 +223,52 @@ def add_singly(
 
 
 @dataclass(frozen=True, slots=True)
+class StripeFilter:
+    """Selects the entries of some write sets. `mask` has a bit for each write set (R3)."""
+
+    stripe_entries: int
+    ensemble_size: int
+    mask: int
+
+    def includes(self, entry_id: int) -> bool:
+        return bool(self.mask >> (entry_id // self.stripe_entries % self.ensemble_size) & 1)
+
+    def after(self, entry_id: int) -> int:
+        """Return the id of the next selected entry. The filter must select some."""
+        entry_id += 1
+        while not self.includes(entry_id):
+            entry_id += self.stripe_entries - entry_id % self.stripe_entries
+        return entry_id
+
+
+@dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """A request for consecutive entries. If `fence` is true, the ledger is fenced first (R11)."""
+    """A request for consecutive entries. If `fence` is true, the ledger is fenced first (R11).
+
+    With `stripes`, the bookie skips the other entries, but they count towards `max_entries`. The
+    filter must include the first entry.
+    """
 
     ledger_id: LedgerId
     first_entry_id: EntryId
     max_entries: int
     max_bytes: int
     fence: bool = False
+    stripes: StripeFilter | None = None
+
+    def entry_ids(self) -> Iterator[int]:
+        """Return the ids of the requested entries, in ascending order."""
+        span = range(self.first_entry_id, self.first_entry_id + self.max_entries)
+        return iter(span) if self.stripes is None else filter(self.stripes.includes, span)
+
+    def without_filter(self) -> ReadRequest:
+        """Return a request for the entries before the first one that the filter skips."""
+        count = 0
+        for entry_id in self.entry_ids():
+            if entry_id != self.first_entry_id + count:
+                break
+            count += 1
+        return replace(self, max_entries=count, stripes=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +308,7 @@ class StoredEntry:
 
 @dataclass(frozen=True, slots=True)
 class ReadReply:
-    """The reply to a read: consecutive entries, starting at the first requested id.
+    """The reply to a read: the first of the requested entries, with none left out.
 
     If the reply has no entries, `status` says why.
     """
@@ -398,27 +440,44 @@ def decode_add_reply(frame: memoryview) -> AddReply:
 
 
 def encode_read(request_id: int, request: ReadRequest) -> bytes:
-    return _READ.pack(
+    stripes = request.stripes
+    frame = _READ.pack(
         Kind.READ,
         request_id,
         request.ledger_id,
         request.first_entry_id,
         request.max_entries,
         request.max_bytes,
-        _FENCE_FLAG if request.fence else 0,
+        request.fence * _FENCE_FLAG | (stripes is not None) * _STRIPES_FLAG,
     )
+    if stripes is None:
+        return frame
+    return frame + _STRIPE_FILTER.pack(stripes.stripe_entries, stripes.ensemble_size, stripes.mask)
 
 
 def decode_read(frame: memoryview) -> ReadRequest:
     """Decode a read request, which must be for at least one entry."""
+    stripes = None
+    if len(frame) == _READ.size + _STRIPE_FILTER.size:
+        stripes = StripeFilter(*_STRIPE_FILTER.unpack_from(frame, _READ.size))
+        frame = frame[: _READ.size]
     _, _, ledger_id, first, max_entries, max_bytes, flags = _unpack(_READ, frame)
-    if first < 0 or max_entries < 1 or flags & ~_FENCE_FLAG:
+    if stripes and not (
+        stripes.stripe_entries and stripes.ensemble_size and stripes.includes(first)
+    ):
+        raise InvalidFrame(f"invalid READ frame: its filter excludes its first entry {first}")
+    if first < 0 or max_entries < 1 or flags & ~_FENCE_FLAG != (_STRIPES_FLAG if stripes else 0):
         raise InvalidFrame(
             f"invalid READ frame: a field is out of range (first entry {first}, entry count"
             f" {max_entries}, flags {flags})"
         )
     return ReadRequest(
-        LedgerId(ledger_id), EntryId(first), max_entries, max_bytes, bool(flags & _FENCE_FLAG)
+        LedgerId(ledger_id),
+        EntryId(first),
+        max_entries,
+        max_bytes,
+        bool(flags & _FENCE_FLAG),
+        stripes,
     )
 
 
@@ -454,8 +513,8 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         at += _STORED.size
         if len(frame) < at + length:
             raise InvalidFrame("invalid READ_REPLY frame: an entry body is truncated")
-        if entries and entry_id != entries[-1].entry_id + 1:
-            raise InvalidFrame("invalid READ_REPLY frame: the entries are not contiguous")
+        if entries and entry_id <= entries[-1].entry_id:
+            raise InvalidFrame("invalid READ_REPLY frame: the entries are out of order")
         entries.append(
             StoredEntry(
                 EntryId(entry_id), EntryId(confirmed), bytes(frame[at : at + length]), digest

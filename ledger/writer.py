@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 from ledger import ensemble_change
 from ledger.ack_tracker import AckTracker
 from ledger.distribution import write_sets
+from ledger.entry_group import MAX_GROUP_ENTRIES
 from ledger.invariant import invariant
 from ledger.placement import Candidate, Placement
 from ledger.quorum import Quorums
@@ -148,10 +149,10 @@ class LedgerWriter:
         self.version = version
         self.state = WriterState.OPEN
         self.length_bytes = 0
-        self.is_striped = metadata.ensemble_size > metadata.write_quorum
-        """Whether consecutive entries go to different bookies."""
+        self.is_striped = metadata.is_striped
+        self._stripe_entries = metadata.stripe_entries
         self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
-        self._acks = AckTracker(self._quorums)
+        self._acks = AckTracker(self._quorums, stripe_entries=metadata.stripe_entries)
         self._placement = placement
         self._slow_limit_bytes = slow_limit_bytes
         self._is_state = metadata.is_state
@@ -179,6 +180,12 @@ class LedgerWriter:
     def pending_bytes(self) -> int:
         """The total size of the entries that are not confirmed yet."""
         return self._acks.pending_bytes
+
+    @property
+    def stripe_room(self) -> int:
+        """How many of the next entries can be a group in a striped ledger (R22)."""
+        used = (self._acks.last_add_pushed + 1) % self._stripe_entries
+        return min(self._stripe_entries - used, MAX_GROUP_ENTRIES)
 
     @property
     def ensemble(self) -> tuple[BookieId, ...]:
@@ -215,14 +222,17 @@ class LedgerWriter:
         if self.state is not WriterState.OPEN and self.state is not WriterState.CHANGING:
             raise LedgerClosed(f"ledger {self.metadata.ledger_id} is {self.state.value}")
         acks, count = self._acks, len(entries)
-        invariant(count == 1 or not self.is_striped, "R22", "a striped ledger cannot have a group")
+        fits = not self.is_striped or count <= self.stripe_room
+        invariant(fits, "R22", "a group must end with its stripe")
         confirmed = EntryId(acks.last_add_confirmed)
         entry_id = acks.push(sum(map(len, entries)), count)
         request = AddRequest.of_entries(
             self.metadata.ledger_id, entry_id, confirmed, entries, self._is_state
         )
         self._unstored[entry_id] = request
-        return SendAdd(request, self._targets[entry_id % acks.ensemble_size])
+        return SendAdd(
+            request, self._targets[entry_id // self._stripe_entries % acks.ensemble_size]
+        )
 
     def add_reply(self, slot: int, generation: int, entry_id: int, status: Status) -> Effects:
         """Process a bookie's reply to an add, or UNKNOWN after a timeout or a lost connection."""
@@ -403,7 +413,7 @@ class LedgerWriter:
         # Resend even the entries that the other bookies are about to confirm, because the new
         # fragment says that the replacement has them.
         for entry_id, request in self._unstored.items():
-            targets = self._targets[entry_id % self._acks.ensemble_size]
+            targets = self._targets[entry_id // self._stripe_entries % self._acks.ensemble_size]
             again = tuple(target for target in targets if target.slot in replaced)
             if again:
                 effects.append(SendAdd(request, again))

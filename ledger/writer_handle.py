@@ -38,6 +38,7 @@ from magnetar.concurrency.shielded import shield
 from magnetar.errors import AlreadyClosed, EntryUnknown, LedgerError, LedgerNotFound, SessionExpired
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from metadata.bookies import BookieDirectory
 from metadata.ledgers import LedgerMetadata
@@ -69,10 +70,12 @@ class LedgerWriterHandle:
         *,
         allows_groups: bool = False,
     ) -> None:
-        self.takes_groups = allows_groups and not core.is_striped
+        self.is_striped = core.is_striped
+        shares_write_sets = not core.is_striped or core.metadata.stripe_entries > 1
+        self.takes_groups = allows_groups and shares_write_sets
         """Whether `add_group` may be given several entries (R22)."""
         self._max_fragments = limits.max_fragments
-        self._overload = Overload(clock, limits, self._send_held)
+        self._overload = Overload(clock, limits, writers.late_bytes, self._send_held)
         self._core = core
         self._writers = writers
         writers.by_id[self.ledger_id] = self
@@ -129,6 +132,11 @@ class LedgerWriterHandle:
     def pending_bytes(self) -> int:
         """The total size of the entries that are not confirmed yet."""
         return self._core.pending_bytes
+
+    @property
+    def stripe_room(self) -> int:
+        """How many entries the next `add_group` may be given, if the ledger is striped."""
+        return self._core.stripe_room
 
     @property
     def error(self) -> LedgerError | None:
@@ -239,7 +247,12 @@ class LedgerWriterHandle:
         if (
             status is Status.OVERLOADED
             and self._core.expects(target)
-            and self._overload.hold(target, request, deadline_s)
+            and self._overload.hold(
+                target,
+                request,
+                deadline_s,
+                is_confirmed=request.entry_id <= self.last_add_confirmed,
+            )
         ):
             return
         effects = self._core.add_reply(target.slot, target.generation, request.entry_id, status)
@@ -302,6 +315,7 @@ class LedgerWriterHandle:
                 self._end.exception()  # avoids the "exception was never retrieved" warning
         if self.on_stopped is not None:
             self.on_stopped(error)
+        free_when_unused(self)
 
     # -- metadata ------------------------------------------------------------------------------
 

@@ -26,10 +26,15 @@ from metadata import paths
 from metadata.batching import in_batches
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.polled_nodes import PolledFolders
-from metadata.records import Json, RecordReader, encode_record
+from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
 from metadata.store import Cancel, MetadataStore, child_names, parent_of
 
 MAX_ALLOCATION_ATTEMPTS: Final = 1000
+LONG_STRIPES_VERSION: Final = 2
+"""The format of a record with `stripe_entries`.
+
+An older release must refuse it, because it would look for the entries on the wrong bookies.
+"""
 STATE_PROPERTIES: Final = (("use", "state"),)
 """The properties of a state ledger, which stores a topic's acknowledgements and other state.
 
@@ -98,6 +103,13 @@ class LedgerMetadata:
     Only that session may add the ledger to a topic (R21). The id is empty in records of release
     0.1.0.
     """
+    stripe_entries: int = 1
+    """The number of consecutive entries that share a write set (R3). It never changes."""
+
+    @property
+    def is_striped(self) -> bool:
+        """Whether each bookie stores only some of the entries."""
+        return self.ensemble_size > self.write_quorum
 
     @property
     def bookies(self) -> frozenset[BookieId]:
@@ -139,6 +151,8 @@ class LedgerMetadata:
         """
         if not self.ensemble_size >= self.write_quorum >= self.ack_quorum >= 1:
             raise self._invalid("needs ensemble >= write quorum >= ack quorum >= 1")
+        if self.stripe_entries < 1:
+            raise self._invalid(f"has stripes of {self.stripe_entries} entries")
         if not self.fragments or self.fragments[0].first_entry != 0:
             raise self._invalid("needs a first fragment that starts at entry 0")
         for before, after in zip(self.fragments, self.fragments[1:], strict=False):
@@ -167,6 +181,7 @@ def encode_ledger(metadata: LedgerMetadata) -> bytes:
     """Validate and encode a ledger's record. Raises InvalidArgument if it is invalid."""
     metadata.validate()
     fragments: list[Json] = [_encode_fragment(fragment) for fragment in metadata.fragments]
+    has_long_stripes = metadata.stripe_entries > 1
     return encode_record(
         {
             "id": metadata.ledger_id,
@@ -183,8 +198,10 @@ def encode_ledger(metadata: LedgerMetadata) -> bytes:
             "properties": dict(metadata.properties),
             **({"close_requested": True} if metadata.close_requested else {}),
             **({"session": metadata.creator_session} if metadata.creator_session else {}),
+            **({"stripe_entries": metadata.stripe_entries} if has_long_stripes else {}),
         },
         metadata.unknown_fields,
+        version=LONG_STRIPES_VERSION if has_long_stripes else FORMAT_VERSION,
     )
 
 
@@ -200,7 +217,7 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
 
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
-    reader = RecordReader("ledger", value)
+    reader = RecordReader("ledger", value, newest=LONG_STRIPES_VERSION)
     state_text = reader.text("state")
     try:
         state = LedgerState(state_text)
@@ -221,6 +238,7 @@ def decode_ledger(value: bytes) -> LedgerMetadata:
         properties=reader.properties(),
         close_requested=reader.flag("close_requested"),
         creator_session=reader.text("session", ""),
+        stripe_entries=reader.number("stripe_entries", 1),
         unknown_fields=reader.rest(),
     )
     try:

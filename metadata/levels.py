@@ -139,6 +139,8 @@ STATE_SNAPSHOTS: Final = 14
 """The format version from which one entry of a state ledger can hold a whole snapshot."""
 OUTER_GUARDS: Final = 14
 """The format version from which writers notice that a bucket was deleted and recreated."""
+LONG_STRIPES: Final = 14
+"""The format version from which consecutive entries of a striped ledger can share a write set."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

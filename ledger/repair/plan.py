@@ -14,9 +14,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from ledger.distribution import QuorumCoverage, write_set
+from ledger.distribution import QuorumCoverage, stripe_ends, write_set
 from ledger.placement import Placement
 from ledger.quorum import Quorums
+from ledger.repair.racks import choose_move, movable_fragments
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
@@ -36,19 +37,23 @@ class Copy:
     slot: int
     ensemble_size: int
     write_quorum: int
+    stripe_entries: int = 1
 
     @property
     def tail(self) -> int:
-        """The lowest entry id that can be this bookie's last entry of the fragment.
+        """The id of this bookie's last entry of the fragment, or less than `first` if it has none.
 
         Entries are striped over the ensemble, so the fragment's very last entries may belong to
         other bookies.
         """
-        return self.last - (self.ensemble_size - self.write_quorum)
+        ends = stripe_ends(self.last, self.ensemble_size, self.stripe_entries)
+        return next(filter(self.includes, ends))
 
     def includes(self, entry_id: int) -> bool:
         """Return whether the bookie is in the write set of the given entry (R3)."""
-        return self.slot in write_set(EntryId(entry_id), self.ensemble_size, self.write_quorum)
+        return self.slot in write_set(
+            EntryId(entry_id), self.ensemble_size, self.write_quorum, self.stripe_entries
+        )
 
     def next_entry(self, start: int) -> EntryId | None:
         """Return the bookie's first entry id in this fragment that is at least `start`, or None."""
@@ -80,6 +85,18 @@ def steps(metadata: LedgerMetadata) -> list[Step]:
         *(partial(_clear_mark, index) for index in sealed),
         _widen,
     ]
+
+
+def rack_move(metadata: LedgerMetadata, roster: Roster) -> Change | None:
+    """Plan to move one copy of a sealed fragment out of a rack that it shares."""
+    if metadata.state is LedgerState.IN_RECOVERY:
+        return None
+    for index in movable_fragments(metadata):
+        if metadata.state is LedgerState.CLOSED or index < len(metadata.fragments) - 1:
+            ensemble = metadata.fragments[index].ensemble
+            if move := choose_move(metadata.ledger_id, ensemble, metadata.write_quorum, roster):
+                return _replaced(index, metadata, move)
+    return None
 
 
 def must_close(metadata: LedgerMetadata, roster: Roster) -> bool:
@@ -137,8 +154,13 @@ def copies_of(
 
 def _replace_bookies(index: int, metadata: LedgerMetadata, roster: Roster) -> Change | None:
     """Plan to replace a fragment's lost and decommissioning bookies."""
+    return _replaced(index, metadata, _replacements(metadata, metadata.fragments[index], roster))
+
+
+def _replaced(
+    index: int, metadata: LedgerMetadata, replacements: dict[BookieId, BookieId]
+) -> Change | None:
     fragment = metadata.fragments[index]
-    replacements = _replacements(metadata, fragment, roster)
     if not replacements:
         return None
     ensemble = tuple(replacements.get(bookie, bookie) for bookie in fragment.ensemble)
@@ -223,7 +245,7 @@ def _spares(
 def _copies(metadata: LedgerMetadata, index: int, last_entry: int) -> tuple[Copy, ...]:
     fragment, *later = metadata.fragments[index : index + 2]
     last = later[0].first_entry - 1 if later else last_entry
-    sizes = metadata.ensemble_size, metadata.write_quorum
+    sizes = metadata.ensemble_size, metadata.write_quorum, metadata.stripe_entries
     return tuple(
         Copy(bookie, fragment.first_entry, last, slot, *sizes)
         for slot, bookie in enumerate(fragment.ensemble)

@@ -7,21 +7,25 @@ import dataclasses
 import os
 import random
 import resource
+import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from bookie.index import Index, IndexBatch
 from bookie.record import FileId, Location, LogPosition
 from bookie.rocks_index import RocksIndex
-from ledger.wire import Status
+from bookie.usage import Usage
+from ledger.wire import Status, StripeFilter
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import OutOfResources
 from magnetar.runtime.file_disk import FileDisk
 from tests.bookie.harness import LIMITS, Harness, request
+from tests.ledger.cluster import until
 from tests.sim.memory_index import MemoryIndex
 
 Make = Callable[[], Index]
@@ -54,6 +58,13 @@ def test_ranges_are_contiguous_and_limited(index: Index) -> None:
     assert index.last_entry(LedgerId(6)) == -1
     assert index.last_entry(LedgerId(9)) == -1
     assert list(index.ledgers()) == [7, 8]
+
+
+def test_a_filtered_range_ends_at_its_first_missing_entry(index: Index) -> None:
+    index.write(IndexBatch(locations=[add(7, n, place(n)) for n in (0, 1, 2, 4, 5, 9)]))
+    stripes = StripeFilter(stripe_entries=2, ensemble_size=2, mask=1)
+
+    assert index.locate(7, 1, 10, 1000, stripes) == [place(1), place(4), place(5)]
 
 
 def test_states_usage_and_position(index: Index) -> None:
@@ -292,3 +303,54 @@ def test_the_size_of_a_group_counts_once(index: Index) -> None:
     assert index.locate(LedgerId(7), EntryId(0), 10, 20) == places[:6]
     assert index.locate(LedgerId(7), EntryId(1), 10, 5) == places[1:3]
     assert index.locate(LedgerId(7), EntryId(0), 4, 20) == places[:4]
+
+
+async def test_sums_are_computed_again_after_an_older_release_has_run(tmp_path: Path) -> None:
+    index = RocksIndex(tmp_path / "index")
+    usage = Usage()
+    await usage.load(index)
+    usage.write(IndexBatch(added_bytes={(2, 7): 10, (4, 8): 20}, position=LogPosition(4, 1)))
+    older = index._files._opened()
+    del older[struct.pack(">cQQ", b"u", 2, 7)]
+    older[struct.pack(">cQQ", b"u", 4, 9)] = struct.pack(">Q", 5)
+    older[b"p"] = struct.pack(">QQ", 6, 1)
+
+    await usage.load(index)
+    assert usage.total_bytes == 25
+    usage.write(IndexBatch(forgotten=[7, 9]))
+
+    assert await index.file_bytes() == {4: 20}
+    index.close()
+
+
+async def test_a_prefetch_loads_every_block_that_a_lookup_needs(tmp_path: Path) -> None:
+    index = RocksIndex(tmp_path / "index")
+    index.write(_many())
+    index.close()
+    index = RocksIndex(tmp_path / "index")
+
+    await index.prefetch(6, range(500, 1500))
+    (table,) = (tmp_path / "index").glob("*.sst")
+    table.write_bytes(b"")
+
+    assert len(index.locate(6, 500, 1000, 1 << 20)) == 1000
+    index.close()
+
+
+async def test_R16_a_reopened_index_gets_back_the_start_of_a_half_indexed_commit() -> None:
+    it = Harness(dataclasses.replace(LIMITS, cache_bytes=0, index_batch_records=2))
+    await it.storage.start()
+
+    def fail_next_time(batch: IndexBatch) -> None:
+        if batch.locations:
+            it.index.write = Mock(side_effect=OutOfResources("too many open files"))
+
+    it.index.write = fail_next_time
+    await it.fill(5)
+    await until(lambda: it.storage.indexer.failing)
+    del it.index.write
+    await it.storage.indexer.retry()
+    await it.indexed()
+
+    assert len(await it.bodies(0, 5)) == 5
+    await it.storage.stop()

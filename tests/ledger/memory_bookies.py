@@ -85,15 +85,15 @@ class MemoryBookie:
             return ReadReply(self._negative(Status.NO_LEDGER))
         found: list[StoredEntry] = []
         ledger, size = self.ledgers[request.ledger_id], 0
-        at = request.first_entry_id
-        while len(found) < request.max_entries and (entry := ledger.entries.get(at)) is not None:
+        for at in request.entry_ids():
+            if (entry := ledger.entries.get(at)) is None:
+                break
             if (request.ledger_id, at) in self.damaged:
                 return ReadReply(Status.OK if found else Status.DAMAGED, tuple(found))
             size += len(entry.body)
             if found and size > request.max_bytes:
                 break
             found.append(entry)
-            at = EntryId(at + 1)
         status = Status.OK if found else self._negative(Status.NO_ENTRY)
         return ReadReply(status, tuple(found))
 

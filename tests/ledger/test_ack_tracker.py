@@ -121,7 +121,7 @@ def test_it_agrees_with_a_naive_count(run: tuple[Quorums, list[tuple[str, int, i
                 acked.discard(slot)
         acks.advance()
         while confirmed + 1 < len(answers):
-            wanted = write_set(EntryId(confirmed + 1), sizes.ensemble_size, sizes.write_quorum)
+            wanted = write_set(EntryId(confirmed + 1), sizes.ensemble_size, sizes.write_quorum, 1)
             if len(answers[confirmed + 1] & set(wanted)) < sizes.ack_quorum:
                 break
             confirmed += 1

@@ -38,9 +38,10 @@ def test_the_ack_quorum_is_never_lowered() -> None:
 
 
 def test_an_entry_is_striped_from_its_number_on() -> None:
-    assert write_set(EntryId(0), 5, 3) == (0, 1, 2)
-    assert write_set(EntryId(4), 5, 3) == (4, 0, 1)
-    assert write_set(EntryId(7), 3, 3) == (1, 2, 0)
+    assert write_set(EntryId(0), 5, 3, stripe_entries=1) == (0, 1, 2)
+    assert write_set(EntryId(4), 5, 3, stripe_entries=1) == (4, 0, 1)
+    assert write_set(EntryId(7), 3, 3, stripe_entries=1) == (1, 2, 0)
+    assert write_set(EntryId(29), 5, 3, stripe_entries=10) == (2, 3, 4)
 
 
 @given(quorums(), st.data())
@@ -50,7 +51,7 @@ def test_coverage_leaves_no_write_set_an_ack_quorum(sizes: Quorums, data: st.Dat
     for slot in sorted(answered):
         coverage.add_response(slot)
     silent_quorum_possible = any(
-        len(set(write_set(EntryId(entry), sizes.ensemble_size, sizes.write_quorum)) - answered)
+        len(set(write_set(EntryId(entry), sizes.ensemble_size, sizes.write_quorum, 1)) - answered)
         >= sizes.ack_quorum
         for entry in range(sizes.ensemble_size)
     )

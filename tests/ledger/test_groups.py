@@ -89,15 +89,6 @@ async def test_a_roll_includes_the_entries_that_wait_for_their_group(made) -> No
     assert [one.entries for one in log.record.ledgers] == [2]
 
 
-async def test_a_striped_ledger_has_no_groups(made) -> None:
-    log, _ = await made.open_log(policy=LogPolicy(Quorums(3, 2, 2)))
-
-    await append(log, *BODIES)
-
-    assert {add.count for _, add in made.bookies.adds} == {1}
-    assert await read_all(log) == BODIES
-
-
 @pytest.mark.parametrize("older", ["broker", "bookie", "stopped bookie"])
 async def test_there_are_no_groups_during_an_upgrade(made, older) -> None:
     store = made.new_store()

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import islice
+
 import pytest
 
 from ledger.quorum import Quorums
-from ledger.reader import RangeRead, RunRead
+from ledger.reader import BookieRead, RangeRead
 from ledger.wire import ReadReply, Status
 from magnetar.errors import EntryNotFound, EntryUnknown
-from magnetar.ids import BookieId, EntryId
+from magnetar.ids import EntryId
 from metadata.ledgers import Fragment, LedgerMetadata
 from tests.ledger.cores import bookies, metadata, stored
 
 
-def found(run_read: RunRead, count: int | None = None) -> ReadReply:
-    first = run_read.request.first_entry_id
-    count = run_read.request.max_entries if count is None else count
-    return ReadReply(Status.OK, tuple(stored(first + at) for at in range(count)))
+def found(sent: BookieRead, count: int | None = None) -> ReadReply:
+    return ReadReply(Status.OK, tuple(map(stored, islice(sent.request.entry_ids(), count))))
 
 
 def read(
@@ -25,7 +26,7 @@ def read(
     max_entries: int = 100,
     max_bytes: int = 1000,
     record: LedgerMetadata | None = None,
-    suspects: tuple[BookieId, ...] = (),
+    fitting_entries: int = 0,
 ) -> RangeRead:
     return RangeRead(
         record or metadata("a", "b", "c"),
@@ -33,7 +34,7 @@ def read(
         EntryId(last),
         max_entries,
         max_bytes,
-        suspects,
+        fitting_entries,
     )
 
 
@@ -43,56 +44,56 @@ def numbers(core: RangeRead) -> list[int]:
 
 def test_one_bookie_serves_a_whole_range() -> None:
     core = read(0, 9)
-    (run_read,) = core.begin()
-    assert run_read.request.max_entries == 10
-    assert core.on_reply(run_read.run, found(run_read)) == []
+    (sent,) = core.begin()
+    assert sent.request.max_entries == 10
+    assert core.on_reply(sent, found(sent)) == []
     assert core.finished and numbers(core) == list(range(10))
 
 
 def test_never_beyond_what_is_confirmed() -> None:
     core = read(5, 7)
-    (run_read,) = core.begin()
-    core.on_reply(run_read.run, found(run_read, 10))
+    (sent,) = core.begin()
+    core.on_reply(sent, ReadReply(Status.OK, tuple(map(stored, range(5, 15)))))
     assert numbers(core) == [5, 6, 7]
 
 
 def test_a_silent_bookie_is_passed_over() -> None:
     core = read(0, 3)
     (first,) = core.begin()
-    (second,) = core.on_reply(first.run, ReadReply(Status.UNKNOWN))
+    (second,) = core.on_reply(first, ReadReply(Status.UNKNOWN))
     assert second.bookie != first.bookie
-    core.on_reply(second.run, found(second))
+    core.on_reply(second, found(second))
     assert numbers(core) == [0, 1, 2, 3]
 
 
 def test_suspects_are_tried_last() -> None:
-    (run_read,) = read(0, 3).begin()
-    (other,) = read(0, 3, suspects=(run_read.bookie,)).begin()
-    assert other.bookie != run_read.bookie
+    (sent,) = read(0, 3).begin()
+    (other,) = read(0, 3).begin(suspects=(sent.bookie,))
+    assert other.bookie != sent.bookie
 
 
 def test_denied_by_the_whole_write_set_is_not_found() -> None:
     core = read(0, 0)
-    run_reads = core.begin()
-    while run_reads:
-        run_reads = core.on_reply(run_reads[0].run, ReadReply(Status.NO_ENTRY))
+    reads = core.begin()
+    while reads:
+        reads = core.on_reply(reads[0], ReadReply(Status.NO_ENTRY))
     with pytest.raises(EntryNotFound):
         core.result()
 
 
 def test_one_uncertain_response_leaves_it_unknown() -> None:
     core = read(0, 0)
-    run_reads = core.begin()
+    reads = core.begin()
     for status in (Status.NO_ENTRY, Status.UNKNOWN, Status.NO_LEDGER):
-        run_reads = core.on_reply(run_reads[0].run, ReadReply(status))
+        reads = core.on_reply(reads[0], ReadReply(status))
     with pytest.raises(EntryUnknown):
         core.result()
 
 
 def test_a_short_response_is_a_short_result() -> None:
     core = read(0, 9)
-    (run_read,) = core.begin()
-    core.on_reply(run_read.run, found(run_read, 4))
+    (sent,) = core.begin()
+    core.on_reply(sent, found(sent, 4))
     assert core.finished and numbers(core) == [0, 1, 2, 3]
 
 
@@ -102,46 +103,67 @@ def test_entries_are_read_in_their_own_fragment() -> None:
         Fragment(EntryId(5), bookies("d", "e", "f")),
     )
     core = read(3, 9, record=metadata("a", "b", "c", fragments=fragments))
-    (run_read,) = core.begin()
-    assert run_read.bookie in ("a", "b", "c") and run_read.request.max_entries == 2
+    (sent,) = core.begin()
+    assert sent.bookie in ("a", "b", "c") and sent.request.max_entries == 2
     (late,) = read(5, 9, record=metadata("a", "b", "c", fragments=fragments)).begin()
     assert late.bookie in ("d", "e", "f")
 
 
-def test_a_striped_range_is_read_in_runs_side_by_side() -> None:
-    record = metadata("a", "b", "c", "d", "e", sizes=Quorums(5, 2, 2))
-    core = read(0, 6, record=record)
-    run_reads = core.begin()
-    assert [
-        (run_read.request.first_entry_id, run_read.request.max_entries) for run_read in run_reads
-    ] == [
-        (0, 2),
-        (2, 2),
-        (4, 2),
-        (6, 1),
-    ]
-    assert [run_read.bookie for run_read in run_reads] == ["b", "d", "a", "c"]
-    for run_read in reversed(run_reads):
+STRIPED = metadata("a", "b", "c", "d", "e", sizes=Quorums(5, 2, 2))
+
+
+def test_a_striped_read_ends_with_the_run_of_its_bookie() -> None:
+    core = read(3, 99, record=replace(STRIPED, stripe_entries=10))
+    (first,) = core.begin()
+    (second,) = core.on_reply(first, ReadReply(Status.UNKNOWN))
+    assert (first.bookie, first.request.max_entries) == ("b", 17)
+    assert (second.bookie, second.request.max_entries) == ("a", 7)
+
+
+def test_a_scattered_read_asks_for_each_entry_once() -> None:
+    core = read(0, 99, record=STRIPED, fitting_entries=10)
+    reads = core.begin()
+    asked = {sent.bookie: [*sent.request.entry_ids()] for sent in reads}
+    assert asked == {"b": [0, 1, 5, 6], "d": [2, 3, 7, 8], "a": [4, 9]}
+    for sent in reversed(reads):
         assert not core.finished
-        core.on_reply(run_read.run, found(run_read))
-    assert core.finished and numbers(core) == list(range(7))
+        core.on_reply(sent, found(sent))
+    assert core.finished and numbers(core) == list(range(10))
 
 
-def test_a_striped_range_ends_where_a_run_ends_early() -> None:
-    record = metadata("a", "b", "c", "d", "e", sizes=Quorums(5, 2, 2))
-    core = read(0, 6, record=record)
-    run_reads = core.begin()
-    core.on_reply(run_reads[0].run, found(run_reads[0], 1))
-    assert core.finished and numbers(core) == [0]
+def test_a_scattered_read_ends_at_its_first_gap() -> None:
+    core = read(0, 99, record=STRIPED, fitting_entries=10)
+    for sent in core.begin():
+        core.on_reply(sent, found(sent, 3))
+    assert core.finished and numbers(core) == list(range(6))
 
 
-def test_bytes_bound_a_striped_range_but_never_below_one_entry() -> None:
-    record = metadata("a", "b", "c", "d", "e", sizes=Quorums(5, 2, 2))
-    core = read(0, 6, max_bytes=3, record=record)
-    for run_read in core.begin():
-        core.on_reply(run_read.run, found(run_read))
-    assert numbers(core) == [0, 1, 2]
-    tiny = read(0, 6, max_bytes=0, record=record)
-    for run_read in tiny.begin():
-        tiny.on_reply(run_read.run, found(run_read))
-    assert numbers(tiny) == [0]
+@pytest.mark.parametrize(("max_bytes", "expected"), [(3, [0, 1, 2]), (0, [0])])
+def test_bytes_bound_a_scattered_read_but_never_below_one_entry(max_bytes, expected) -> None:
+    core = read(0, 99, max_bytes=max_bytes, record=STRIPED, fitting_entries=10)
+    for sent in core.begin():
+        core.on_reply(sent, found(sent))
+    assert numbers(core) == expected
+
+
+def test_the_absence_of_later_entries_says_nothing_about_the_first() -> None:
+    core = read(0, 99, record=STRIPED, fitting_entries=10)
+    first, *later = core.begin()
+    for sent in later:
+        core.on_reply(sent, ReadReply(Status.NO_ENTRY))
+    second, *_ = core.on_reply(first, ReadReply(Status.UNKNOWN))
+    core.on_reply(second, ReadReply(Status.UNKNOWN))
+    assert core.finished
+    with pytest.raises(EntryUnknown):
+        core.result()
+
+
+def test_a_slow_bookie_is_awaited_if_it_has_the_only_copy() -> None:
+    core = read(0, 0)
+    (slow,) = core.begin()
+    reads = core.speculate()
+    while reads:
+        reads = core.on_reply(reads[0], ReadReply(Status.NO_ENTRY))
+    assert not core.finished
+    core.on_reply(slow, found(slow))
+    assert numbers(core) == [0]

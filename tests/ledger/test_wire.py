@@ -19,6 +19,7 @@ from ledger.wire import (
     ReadRequest,
     Status,
     StoredEntry,
+    StripeFilter,
 )
 from magnetar.errors import InvalidFrame
 from magnetar.ids import EntryId, LedgerId
@@ -150,8 +151,27 @@ def test_an_unknown_status_is_unknown() -> None:
     assert wire.decode_add_reply(memoryview(frame)).status is Status.UNKNOWN
 
 
-def test_a_read_reply_with_a_gap_is_refused() -> None:
-    reply = ReadReply(Status.OK, (stored(5, b"five"), stored(7, b"seven")))
+def test_a_filtered_read_has_its_golden_bytes() -> None:
+    request = ReadRequest(LedgerId(7), EntryId(5), 9, 100, stripes=StripeFilter(2, 6, 0b111))
+    golden = bytes.fromhex(
+        "12 0000000000000001 0000000000000007 0000000000000005 00000009 00000064 02"
+        " 00000002 06 0000000000000007"
+    )
+    assert wire.encode_read(1, request) == golden
+    assert wire.decode_read(memoryview(golden)) == request
+    with pytest.raises(InvalidFrame):
+        wire.decode_read(memoryview(golden[:-13]))
+
+
+@pytest.mark.parametrize("fields", [(0, 6, 1), (1, 0, 1), (1, 6, 0), (1, 6, 2)])
+def test_a_filter_must_include_the_first_entry(fields) -> None:
+    request = ReadRequest(LedgerId(7), EntryId(0), 9, 100, stripes=StripeFilter(*fields))
+    with pytest.raises(InvalidFrame):
+        wire.decode_read(memoryview(wire.encode_read(1, request)))
+
+
+def test_a_read_reply_out_of_order_is_refused() -> None:
+    reply = ReadReply(Status.OK, (stored(7, b"seven"), stored(5, b"five")))
     frame = b"".join(bytes(part) for part in wire.encode_read_reply(1, reply))
     with pytest.raises(InvalidFrame):
         wire.decode_read_reply(memoryview(frame))

@@ -26,6 +26,7 @@ from broker.settings import (
     RocketMqLimits,
 )
 from ledger.backup.limits import BackupLimits
+from ledger.limits import LedgerLimits
 from ledger.offload.limits import OffloadLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
@@ -255,7 +256,17 @@ class Site:
             )
         if restored:  # as a standalone does when its folder is a copy
             await Restorations(session).note_whole(self._clock.wall_ms())
-        for number, (disk, index) in enumerate(self.data.disks, 1):
+        await self._start_bookies(session)
+
+    async def grow_to(self, bookies: int) -> None:
+        """Add empty bookies until there are this many."""
+        if len(self.data.disks) < bookies:
+            self.data.disks += _empty_disks(bookies - len(self.data.disks))
+            await self._start_bookies(self._store.open_session())
+
+    async def _start_bookies(self, session: EmbeddedSession) -> None:
+        running = len(self._bookies)
+        for number, (disk, index) in enumerate(self.data.disks[running:], running + 1):
             settings = BookieSettings(
                 BookieId(f"k{number}"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False
             )
@@ -289,6 +300,7 @@ class Site:
             BrokerId(f"b{number}"),
             listen=ports["grpc"],
             limits=LIMITS,
+            ledger=LedgerLimits(max_stripe_entries=3),
             offload=OFFLOAD,
             backup=BackupLimits(max_pause_s=30, retry_delay_s=0.1),
             forwarding=ForwarderLimits(idle_timeout_s=1),

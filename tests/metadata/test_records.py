@@ -107,6 +107,13 @@ Decode = Callable[[bytes], Any]
 
 RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "ledger_closed": (CLOSED_LEDGER, encode_ledger, decode_ledger),
+    "ledger_long_stripes": (
+        LedgerMetadata(
+            LedgerId(7), 2, 1, 1, LedgerState.OPEN, (Fragment(EntryId(0), (B1, B2)),),
+            stripe_entries=256,
+        ),
+        encode_ledger, decode_ledger,
+    ),
     "ledger_open": (
         LedgerMetadata(
             LedgerId(2**63 - 1), 1, 1, 1, LedgerState.OPEN, (Fragment(EntryId(0), (B1,)),),

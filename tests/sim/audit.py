@@ -140,7 +140,7 @@ class MetadataAudit:
 
     def _ledger_changed(self, before: LedgerMetadata, after: LedgerMetadata) -> None:
         name = f"ledger {before.ledger_id}"
-        sizes = ("ensemble_size", "write_quorum", "ack_quorum")
+        sizes = ("ensemble_size", "write_quorum", "ack_quorum", "stripe_entries")
         if _is_repair(before, after):
             self.repairs += 1
             self.on_repair(before, after)

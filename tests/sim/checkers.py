@@ -104,7 +104,8 @@ def check_copies(ledger: LedgerMetadata, copies: dict[tuple[str, int], set[int]]
     for entry_id in range(ledger.last_entry + 1):
         ensemble = ledger.fragment_for(entry_id).ensemble  # type: ignore[arg-type]
         size = len(ensemble)
-        members = [ensemble[(entry_id + n) % size] for n in range(ledger.write_quorum)]
+        stripe = entry_id // ledger.stripe_entries
+        members = [ensemble[(stripe + n) % size] for n in range(ledger.write_quorum)]
         holders = [
             bookie for bookie in members if entry_id in copies.get((bookie, ledger.ledger_id), ())
         ]

@@ -108,6 +108,8 @@ class Config:
     page_ledgers: int = 500
     """Ledgers per page of a topic's record; see `metadata.ledger_pages`."""
     slow_bookie_bytes: int = 64 << 20
+    max_stripe_entries: int = 3
+    speculative_read_min_s: float = 0.02
     add_timeout_s: float = 1.0
     burst: int = 4
     gap_s: float = 0.05
@@ -197,8 +199,16 @@ def draw(seed: int, workload: str) -> Config:
     _draw_lagging(config)
     _draw_repair(config)
     _draw_hand_offs(config)
+    _draw_striping(config)
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
     return config
+
+
+def _draw_striping(config: Config) -> None:
+    """Draw stripes that are shorter than the ledgers, and waits that a slow link exceeds."""
+    chance = random.Random(f"{config.seed}/striping")
+    config.max_stripe_entries = chance.choice((1, 2, 3, 7))
+    config.speculative_read_min_s = chance.choice((0.001, 0.02))
 
 
 def _draw_hand_offs(config: Config) -> None:

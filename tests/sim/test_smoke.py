@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.sim.config import draw
 from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT
 
@@ -92,6 +93,19 @@ def test_a_seed_that_once_failed_is_clean(seed: int, workload: str) -> None:
     run = run_seeds("--seeds", "1", "--seed", str(seed), "--workload", workload)
 
     assert run.returncode == 0, run.stdout + run.stderr
+
+
+def test_many_seeds_have_long_stripes_and_some_of_those_a_slow_bookie() -> None:
+    striped = [
+        config
+        for config in (draw(seed, "cluster") for seed in range(300))
+        if config.quorums.ensemble_size > config.quorums.write_quorum
+        and config.max_stripe_entries > 1
+    ]
+    slow = [config for config in striped if any("slow" in fault.kind for fault in config.faults)]
+
+    assert len(striped) >= 75
+    assert len(slow) >= 15
 
 
 def test_every_mutant_still_finds_its_text() -> None:

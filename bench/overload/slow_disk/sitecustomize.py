@@ -1,4 +1,7 @@
-"""Slows a bookie's syncs to the bytes per second in the file `disk-rate` beside its data folder."""
+"""Slows a bookie's syncs to the bytes per second in the file `disk-rate` beside its data folder.
+
+Each read takes the seconds in the file `FOLDER.read-delay` longer, while that exists.
+"""
 
 import os
 import sys
@@ -31,5 +34,25 @@ def install(rate_file):
     os.fdatasync = sync
 
 
+def delay_reads(delay_file):
+    real_read = os.pread
+    real_cached_read = os.preadv
+
+    def read(*arguments):
+        with suppress(FileNotFoundError, ValueError):
+            time.sleep(float(delay_file.read_text()))
+        return real_read(*arguments)
+
+    def cached_read(*arguments):
+        if delay_file.exists():
+            raise BlockingIOError
+        return real_cached_read(*arguments)
+
+    os.pread = read
+    os.preadv = cached_read
+
+
 if sys.orig_argv[1:4] == ["-m", "magnetar", "bookie"]:
-    install(Path(sys.orig_argv[sys.orig_argv.index("--data") + 1]).with_name("disk-rate"))
+    folder = Path(sys.orig_argv[sys.orig_argv.index("--data") + 1])
+    install(folder.with_name("disk-rate"))
+    delay_reads(folder.with_suffix(".read-delay"))

@@ -1,4 +1,4 @@
-"""Topics are unloaded, and brokers and sites restart."""
+"""Topics are unloaded and striped, and brokers and sites restart."""
 
 from __future__ import annotations
 
@@ -20,6 +20,17 @@ async def inspect(world: World, _site: Site) -> None:
 @step(2.5, topics)
 async def unload(world: World, topic: Topic) -> None:
     await world.admin.topics.unload(full(topic))
+
+
+@step(1.5, topics)
+async def change_striping(world: World, topic: Topic) -> None:
+    """Change the ensemble of the topic's next ledgers, and add the bookies that it needs."""
+    ensemble_size = world.random.choice((1, 2, 3, 3))
+    world.note(f"over {ensemble_size}")
+    await world.active.grow_to(ensemble_size)
+    await world.admin.policies.set({"ensemble_size": ensemble_size}, topic=full(topic))
+    if world.chance(0.7):
+        await unload(world, topic)
 
 
 @step(2, sites)

@@ -96,10 +96,12 @@ def _path(
 
 
 def stripes_of(ledger: LedgerMetadata, fragment: Fragment, entries: int) -> dict[str, str]:
-    """Return a path for each bookie, with a bar for each of the first entries that it holds."""
+    """Return a path for each bookie, with a bar for each of the first stripes that it holds."""
     paths: dict[str, str] = dict.fromkeys(fragment.ensemble, "")
-    for number in range(min(entries, STRIPES)):
-        entry_id = EntryId(fragment.first_entry + number)
-        for slot in write_set(entry_id, ledger.ensemble_size, ledger.write_quorum):
+    first = fragment.first_entry
+    length = ledger.stripe_entries
+    starts = range(first - first % length, first + entries, length) if entries > 0 else range(0)
+    for number, start in enumerate(starts[:STRIPES]):
+        for slot in write_set(EntryId(start), ledger.ensemble_size, ledger.write_quorum, length):
             paths[fragment.ensemble[slot]] += f"M{number * 8 + 3} 0v16"
     return paths

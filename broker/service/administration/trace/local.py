@@ -110,7 +110,9 @@ class LocalTrace:
         except LedgerNotFound:
             return ()
         ensemble = ledger.fragment_for(EntryId(entry_id)).ensemble
-        slots = write_set(EntryId(entry_id), ledger.ensemble_size, ledger.write_quorum)
+        slots = write_set(
+            EntryId(entry_id), ledger.ensemble_size, ledger.write_quorum, ledger.stripe_entries
+        )
         known = {one.bookie_id: one for one in await self._members.bookies()}
         return tuple(
             known.get(name) or BookieInfo(name, "down", "", "", "")
