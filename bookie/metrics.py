@@ -63,6 +63,10 @@ BOOKIE_METRICS: Final = MetricTable(
                 "Ledgers audited by this bookie that have fewer copies than their policy"
                 " requires. The sum over all bookies counts each ledger once."
             ),
+            "misplaced_ledgers": (
+                "Ledgers audited by this bookie with copies that share a rack, although another"
+                " rack could have one."
+            ),
             "repair_copied_bytes_total": "Bytes of entries copied to restore missing copies.",
             "repair_checked_bytes_total": "Bytes of entries that repair and scrubs found intact.",
             "scrubs_total": "Completed checks of all entries on this disk.",
@@ -98,6 +102,7 @@ class BookieMetrics(Collector):
             {
                 **{f"{name}_total": value for name, value in asdict(storage.counters).items()},
                 "under_replicated_ledgers": repair.under_replicated_ledgers,
+                "misplaced_ledgers": repair.misplaced_ledgers,
                 "repair_copied_bytes_total": repair.copied_bytes,
                 "repair_checked_bytes_total": repair.checked_bytes,
                 "scrubs_total": repair.scrubs,

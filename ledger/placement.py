@@ -37,7 +37,11 @@ class Candidate:
 
     @property
     def region(self) -> str:
-        return self.rack.strip("/").partition("/")[0]
+        return region_of(self.rack)
+
+
+def region_of(rack: str) -> str:
+    return rack.strip("/").partition("/")[0]
 
 
 class Placement:

@@ -1,4 +1,4 @@
-"""Finds under-replicated ledgers and repairs them.
+"""Finds under-replicated ledgers and repairs them. Then it moves copies that share a rack.
 
 Each ledger is assigned to one running bookie by rendezvous hashing. This spreads the work over the
 cluster and needs neither locks nor a queue. Two bookies may briefly disagree and repair the same
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
-from functools import lru_cache
+from functools import cache, lru_cache, partial
 from hashlib import blake2b
 from itertools import islice
 from typing import Final, NamedTuple
@@ -21,6 +21,7 @@ from bookie.repair.status import RepairStatus
 from bookie.repair.worklist import Worklist
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import copies_of
+from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, LedgerId
 from metadata.backups import unfinished_restore
@@ -33,6 +34,8 @@ from serverlib.in_turns import in_turns
 REREAD_PER_AUDIT: Final = 256
 """The number of known records that an audit reads in turn, in case another process changed them."""
 _SHARED_FINDINGS: Final = 4_096
+_MOVES_AT_ONCE: Final = 4
+"""Few, because the repair of missing copies waits for the moves in progress."""
 
 
 def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
@@ -51,6 +54,7 @@ class _Finding(NamedTuple):
     sealed_fragments: int = 0
     checked: frozenset[BookieId] = frozenset()
     """The bookies that have the ends of the sealed fragments."""
+    layout: Layout = Layout()
 
     def has_work_left(self, roster: Roster) -> bool:
         return (
@@ -82,6 +86,13 @@ class Auditor:
         self._records = LedgerRepository(parts.store, folders)
         self._status = status
         self._worklist = Worklist("repair", self._visit, parts.clock, parts.limits)
+        self._moves = Worklist(
+            "moving to other racks",
+            self._move,
+            parts.clock,
+            parts.limits,
+            batch_size=_MOVES_AT_ONCE,
+        )
         self._audited: Roster | None = None
         self._due_s = 0.0
         self._findings: dict[LedgerId, _Finding] = {}
@@ -92,6 +103,16 @@ class Auditor:
 
     async def run_once(self) -> None:
         """Start an audit if one is due, and repair the remaining ledgers. Raises MetadataError."""
+        await self._audit()
+        if self._moves.remaining and not self._is_outdated():
+            now_s = self._parts.clock.monotonic_s
+            until_s = self._due_s
+            if self._worklist.remaining:
+                until_s = now_s() + self._parts.limits.check_interval_s
+            await self._moves.work(lambda: self._is_outdated() or now_s() >= until_s)
+            self._status.misplaced_ledgers = len(self._moves.remaining)
+
+    async def _audit(self) -> None:
         now_s = self._parts.clock.monotonic_s()
         if self._is_outdated() or now_s >= self._due_s:
             await self._plan()
@@ -101,6 +122,23 @@ class Auditor:
         await self._worklist.work(self._is_outdated, is_routine=not self._replaced)
         if not self._is_outdated():
             self._status.under_replicated_ledgers = self._count_under_replicated()
+            await self._plan_moves()
+
+    async def _plan_moves(self) -> None:
+        roster = self._parts.roster.now()
+        is_misplaced = cache(partial(Layout.is_misplaced, roster=roster))
+        misplaced = {
+            ledger_id: None
+            async for ledger_id, finding in in_turns(self._findings.items())
+            if is_misplaced(finding.layout)
+        }
+        if misplaced.keys() != set(self._moves.remaining):  # otherwise the backoff continues
+            self._moves.replace(misplaced)
+        self._status.misplaced_ledgers = len(misplaced)
+
+    async def _move(self, ledger_id: LedgerId) -> None:
+        await self._parts.repairer.spread(ledger_id)
+        await self._visit(ledger_id)
 
     def _roster(self) -> Roster:
         """Return the roster without the free space, whose changes are no reason for an audit."""
@@ -173,6 +211,7 @@ class Auditor:
             is_short=metadata.is_under_replicated,
             sealed_fragments=sealed_fragments,
             checked=checked,
+            layout=Layout.of(metadata),
         )
 
     async def _check_ends(self, metadata: LedgerMetadata, before: _Finding) -> frozenset[BookieId]:

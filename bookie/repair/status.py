@@ -13,6 +13,7 @@ class RepairStatus(CopyCounters):
 
     under_replicated_ledgers: int = 0
     """The number of ledgers that were still under-replicated after this bookie's last audit."""
+    misplaced_ledgers: int = 0
     scrub_failures: int = 0
     scrubs: int = 0
     damaged_files: int = 0

@@ -32,11 +32,13 @@ class Worklist:
         visit: Callable[[LedgerId], Awaitable[None]],
         clock: Clock,
         limits: RepairLimits,
+        batch_size: int = BATCH_SIZE,
     ) -> None:
         self._name = name
         self._visit = visit
         self._clock = clock
         self._limits = limits
+        self._batch_size = batch_size
         self._throttle = Throttle(clock, limits.records_per_second)
         self._pause_s = self._due_s = 0.0
         self.remaining: list[LedgerId] = []
@@ -58,7 +60,7 @@ class Worklist:
             return
         failed: list[LedgerId] = []
         example = ""
-        batch_size = min(BATCH_SIZE, self._limits.records_per_second)
+        batch_size = min(self._batch_size, self._limits.records_per_second)
         batch_s = 0.0
         for start in range(0, len(self.remaining), batch_size):
             if start and is_routine:

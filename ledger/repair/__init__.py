@@ -6,6 +6,7 @@ when.
 
 - ``roster``: tracks which bookies are running, down or being decommissioned
 - ``plan``: decides, without I/O, which copies a ledger needs
+- ``racks``: finds copies that should move to another rack
 - ``copying``: finds the entries that a bookie lacks, and copies them to it
 - ``repairer``: carries out the plan for one ledger
 - ``restored``: checks for ledgers whose metadata was lost in a restore from a backup

@@ -10,6 +10,7 @@ from typing import Final
 from ledger.driver import LedgerStore
 from ledger.repair import plan
 from ledger.repair.copying import Copier, RepairIncomplete
+from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
 from magnetar.ids import LedgerId
 from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
@@ -45,8 +46,7 @@ class Repairer:
         metadata, version = await self._records.get(ledger_id)
         problem: RepairIncomplete | None = None
         for step in plan.steps(metadata):
-            roster = replace(self._roster(), failing=frozenset(self._copier.failing))
-            if (change := step(metadata, roster)) is None:
+            if (change := step(metadata, self._roster_with_failures())) is None:
                 continue
             try:
                 await self._copy(metadata, change)
@@ -66,6 +66,27 @@ class Repairer:
         if problem is not None:
             raise problem
         return metadata
+
+    async def spread(self, ledger_id: LedgerId) -> None:
+        """Move copies that share a rack to other racks. An open ledger is closed first.
+
+        Raises RepairIncomplete if another attempt could do more.
+        """
+        metadata, version = await self._records.get(ledger_id)
+        while (move := plan.rack_move(metadata, self._roster_with_failures())) is not None:
+            await self._copy(metadata, move)
+            target = move.copies[0].bookie
+            if not self._roster().is_writable(target):
+                raise RepairIncomplete(f"bookie {target} is down or read-only")
+            version = await self._records.update(move.metadata, version)
+            metadata = move.metadata
+            _log.info("moved a copy of ledger %d to the rack of %s", ledger_id, target)
+        if Layout.of(metadata).is_misplaced(self._roster()):
+            await self.close(metadata, version)
+            await self.spread(ledger_id)
+
+    def _roster_with_failures(self) -> Roster:
+        return replace(self._roster(), failing=frozenset(self._copier.failing))
 
     async def _copy(self, source: LedgerMetadata, change: plan.Change) -> None:
         before = self._roster()

@@ -76,3 +76,16 @@ async def test_a_crash_replays_a_bounded_number_of_small_records(monkeypatch):
             return bookie.storage.files.replayed_bytes
 
     assert await replayed_bytes(records=310) <= await replayed_bytes(records=30)
+
+
+async def test_a_start_loads_no_counter_of_a_ledger(monkeypatch):
+    rows = record_rows(monkeypatch, MemoryIndex, "usage_of_file", "usage_of_ledger", "ledgers")
+    async with harness() as bookie:
+        for ledger_id in range(20):
+            await bookie.fill(1, ledger=ledger_id)
+        await bookie.indexed()
+        total_bytes = bookie.storage.files.usage.total_bytes
+
+        await bookie.crash()
+
+        assert (rows, bookie.storage.files.usage.total_bytes) == ([], total_bytes)

@@ -78,6 +78,7 @@ class Code(StrEnum):
     DEAD_LETTERS_WAITING = auto()
     BOOKIE_LEAVING = auto()
     LEDGERS_UNDER_REPLICATED = auto()
+    LEDGERS_MISPLACED = auto()
     LEDGERS_UNCLAIMED = auto()
     OBJECTS_NOT_TAKEN_OVER = auto()
     BACKUP_FAILED = auto()

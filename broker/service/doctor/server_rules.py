@@ -159,6 +159,15 @@ def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
             "keep enough bookies running, and they repair it; `magnetar fsck` lists the ledgers",
             magnetar("fsck --repair"),
         )
+    if ledgers.misplaced:
+        yield Finding(
+            WARNING,
+            Code.LEDGERS_MISPLACED,
+            f"ledgers with a copy that belongs in another rack: {ledgers.misplaced}",
+            "the loss of one rack takes several copies of their messages",
+            "keep the bookies running, and they move the copies",
+            _LIST_BOOKIES,
+        )
     if unclaimed:
         command = magnetar("admin ledgers unclaimed")
         yield Finding(

@@ -14,6 +14,7 @@ from typing import Final
 
 from ledger.distribution import write_sets
 from ledger.repair.plan import lacks_copies
+from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -30,6 +31,8 @@ class LedgerCounts:
     """The ledgers with entries on no running bookie."""
     short: int = 0
     """The other ledgers with too few copies."""
+    misplaced: int = 0
+    """The remaining ledgers with a copy that should move to another rack."""
     by_bookie: Counter[str] = field(default_factory=Counter)
 
 
@@ -42,13 +45,14 @@ class LedgerGroups:
         """Add all ledgers of the cluster. Raises MetadataError."""
         async for ledger in records.read_all():
             fragments = frozenset((one.ensemble, one.under_replicated) for one in ledger.fragments)
-            key = fragments, ledger.write_quorum, ledger.wanted_write_quorum
+            key = fragments, Layout.of(ledger), ledger.wanted_write_quorum
             self._examples.setdefault(key, ledger)
             self._sizes[key] += 1
         return self
 
     def counts(self, roster: Roster) -> LedgerCounts:
         found = LedgerCounts(self._sizes.total())
+        has_racks = any(bookie.rack for bookie in roster.running.values())
         for key, ledger in self._examples.items():
             size = self._sizes[key]
             found.by_bookie.update(dict.fromkeys(ledger.bookies, size))
@@ -56,6 +60,8 @@ class LedgerGroups:
                 found.unreadable += size
             elif lacks_copies(ledger, roster):
                 found.short += size
+            elif has_racks and Layout.of(ledger).is_misplaced(roster):
+                found.misplaced += size
         return found
 
 

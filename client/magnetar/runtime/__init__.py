@@ -14,6 +14,7 @@ simulator can pass deterministic ones.
 - `allocator`: keeps freed memory for the next large frames.
 - `cycles`: frees a server's closed topics and connections without the garbage collector.
 - `file_disk`: a `Disk` backed by a real folder.
+- `file_reads`: reads files without blocking the event loop.
 - `object_store`: the `ObjectStore` interface.
 - `folder_store`: an `ObjectStore` backed by a real folder.
 - `s3_store`: an `ObjectStore` backed by an S3-compatible bucket.

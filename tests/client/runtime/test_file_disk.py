@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -182,7 +183,9 @@ async def test_appends_go_on_while_a_large_file_is_freed_in_steps(tmp_path, monk
             steps.append((path.exists(), os.fstat(old.fileno()).st_size // FREE_STEP_BYTES))
             asyncio.run_coroutine_threadsafe(log.append_and_sync([b"x"]), loop).result(30)
 
-        monkeypatch.setattr(file_disk, "time", SimpleNamespace(sleep=between_steps))
+        monkeypatch.setattr(
+            file_disk, "time", SimpleNamespace(monotonic=time.monotonic, sleep=between_steps)
+        )
         await disk.unlink("old")
 
     assert steps == [(False, 2), (False, 1)]

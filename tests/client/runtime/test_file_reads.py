@@ -1,0 +1,64 @@
+"""Reads of real files are merged, and do not wait for the device on the event loop."""
+
+import asyncio
+import os
+import random
+import threading
+from contextlib import closing
+
+import pytest
+
+from magnetar.runtime import file_reads
+from magnetar.runtime.file_disk import FileDisk
+
+CONTENT = random.Random(1).randbytes(1 << 20)
+RANGES = [(offset, 500) for offset in range(0, 1_000_000, 5_000)]
+EXPECTED = [CONTENT[offset : offset + length] for offset, length in RANGES]
+
+
+@pytest.fixture
+async def file(tmp_path):
+    with closing(FileDisk(tmp_path)) as disk, closing(await disk.create("log")) as made:
+        await made.append_and_sync([CONTENT])
+        yield made
+
+
+@pytest.fixture
+def reading_threads(monkeypatch):
+    threads = []
+
+    def pread(*arguments, real=os.pread):
+        threads.append(threading.current_thread())
+        return real(*arguments)
+
+    monkeypatch.setattr(os, "pread", pread)
+    return threads
+
+
+async def test_a_cold_page_cache_takes_few_reads_and_none_on_the_loop(file, reading_threads):
+    os.posix_fadvise(file._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+    assert await file.read_ranges(RANGES) == EXPECTED
+
+    assert len(reading_threads) <= 4
+    assert threading.current_thread() not in reading_threads
+
+
+async def test_ranges_may_be_unordered_or_pass_the_end(file):
+    found = await file.read_ranges([(9, 2), (0, 10), (len(CONTENT) - 1, 5), (len(CONTENT) + 9, 1)])
+
+    assert found == [CONTENT[9:11], CONTENT[:10], CONTENT[-1:], b""]
+
+
+async def test_writes_and_urgent_reads_pass_reads_that_give_way(file, monkeypatch):
+    monkeypatch.setattr(file_reads, "_NO_WAIT", 0)
+    monkeypatch.setattr(file._reads, "_writes_are_slow", lambda: True)
+
+    with file._reads._one_at_a_time:
+        reads = [asyncio.create_task(file.read_ranges(RANGES)) for _ in range(8)]
+        await file.append_and_sync([b"new"])
+        assert await file.read_ranges(RANGES, urgent=True) == EXPECTED
+        assert not any(read.done() for read in reads)
+        file.release_descriptor()
+
+    assert await asyncio.gather(*reads) == [EXPECTED] * 8
