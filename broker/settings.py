@@ -667,12 +667,21 @@ class BalanceLimits:
 class BrokerLimits:
     """The limits of the broker's queues, caches, batches and retries."""
 
+    memory_budget_bytes: int = setting(
+        0,
+        0,
+        TIB,
+        "Maximum bytes of messages in a broker's buffers and caches, over all topics and ports. At"
+        " the limit, producers wait. 0 means a quarter of the container's memory limit, or 512 MiB"
+        " without one.",
+        section="Memory",
+    )
     tail_cache_bytes: int = setting(
         64 * MIB,
         MIB,
         TIB,
-        "Size of the cache of the newest messages of all topics. It serves consumers that keep up.",
-        section="Memory",
+        "Size of the cache of the newest messages of all topics. It serves consumers that keep up."
+        " Unless it is set, it is at most an eighth of `memory_budget_bytes`.",
     )
     tail_cache_age_ms: int = setting(
         10_000,
@@ -1197,6 +1206,8 @@ class BrokerSettings:
 
     It tells machines apart even if they have the same host name and addresses.
     """
+    explicit_keys: frozenset[str] = field(default=frozenset(), kw_only=True)
+    """The keys of the settings that an operator has given."""
     limits: BrokerLimits = group(BrokerLimits)
     metrics: MetricLimits = group(MetricLimits, "metrics")
     forwarding: ForwarderLimits = group(ForwarderLimits, "forwarding")

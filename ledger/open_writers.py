@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 
-from magnetar.ids import EntryId, LedgerId
+from magnetar.ids import BookieId, EntryId, LedgerId
 
 
 class Writer(Protocol):
@@ -19,6 +20,8 @@ class OpenWriters:
 
     def __init__(self) -> None:
         self.by_id: dict[LedgerId, Writer] = {}
+        self.late_bytes = Counter[BookieId]()
+        """The size of the confirmed adds that each bookie has refused, until their retry."""
         self.is_paused = False
         self._responses: list[Callable[[], None]] = []
         """There is at most one for each add in flight."""

@@ -9,6 +9,7 @@ Modules, in reading order:
 - `parts`: starts each kind of server; read `serve_standalone` first for an overview
 - `process`: the event loop, signals and exit of a process
 - `garbage_collection`: when a process collects garbage
+- `memory_limit`: the default memory budget, from the limit of the container
 - `configuration`: combines settings from flags, the environment and files
 - `security`: builds TLS, access control and logins from options
 - `object_stores`: opens the stores for offloading and backups from options

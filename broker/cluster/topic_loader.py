@@ -21,6 +21,7 @@ from broker.cluster.ownership.takeovers import TakeoverWatch
 from broker.topic.factory import TopicFactory
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.memory.budget import BrokerMemory
 from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
@@ -43,6 +44,7 @@ class LogOpener:
     ownership: Ownership
     arrivals: Arrivals
     cache: TailCache
+    memory: BrokerMemory
     offloading: Offloading | None
     clock: Clock
 
@@ -87,7 +89,7 @@ class LogOpener:
         if log.record.deleting:
             log.abandon("the topic is being deleted")
             raise NotOwner(f"{name} is being deleted; look it up again")
-        return TopicLog(log, self.cache, self.clock)
+        return TopicLog(log, self.cache, self.memory, self.clock)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ from typing import Protocol
 from broker.api.connection import Connection, Socket
 from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.service.broker import Broker
+from broker.topic.memory.share import Account
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address
 from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
@@ -99,6 +100,34 @@ class WriteBuffer:
         parts, self._parts, self.size_bytes = self._parts, [], 0
         if data := b"".join(parts):
             self._send(data)
+
+
+class UnsentBytes:
+    """Counts what a full socket has not taken in the broker's memory budget.
+
+    Call `count` after each write, and `clear` when the socket has room again or is closed.
+    """
+
+    __slots__ = ("_account", "_transport")
+
+    def __init__(self, broker: Broker, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._account = Account(broker.memory.deliveries, "")
+
+    @property
+    def is_full(self) -> bool:
+        """Whether deliveries must wait until the socket has room."""
+        return self._account.is_full
+
+    def count(self, tenant: str) -> None:
+        size_bytes = self._transport.get_write_buffer_size()
+        if size_bytes and size_bytes > self._transport.get_write_buffer_limits()[1]:
+            if not self._account.size_bytes:
+                self._account.tenant = tenant
+            self._account.set(size_bytes)
+
+    def clear(self) -> None:
+        self._account.set(0)
 
 
 class OpenConnection(Protocol):

@@ -104,6 +104,7 @@ class Broker:
         """
         self.directory = parts.directory
         self.catalog = parts.catalog
+        self.memory = parts.memory
         self.connections = parts.connections
         self.tenant_limits = parts.tenant_limits
         self.internal_topics = parts.internal_topics
@@ -246,7 +247,7 @@ class Broker:
             self._reauthorizer.add(principal, WATCH, resource, watching)
 
         def cancel() -> None:
-            watching.closed = True
+            watching.close()
             self._filtered_watches.remove(filtered)
             watches.close(watcher)
 

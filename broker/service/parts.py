@@ -79,9 +79,9 @@ from broker.topic.factory import TopicFactory
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.topic.log.tail_cache import TailCache
+from broker.topic.memory.budget import BrokerMemory
 from broker.topic.meters import MeterRegistry
 from broker.topic.publishing.publishing import TopicCounters
-from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
@@ -116,6 +116,7 @@ class BrokerParts:
 
     def __init__(self, context: BrokerContext) -> None:
         self._context = context
+        self.memory = BrokerMemory(context.settings)
         self.offloading = _offloading(context)
         self._build_metadata_views(context)
         self._build_topic_factory(context)
@@ -125,6 +126,14 @@ class BrokerParts:
         self._build_features(context)
         self._build_backups(context)
         self._build_monitoring(context)
+        self._count_caches()
+
+    def _count_caches(self) -> None:
+        self.memory.count("tail_cache", lambda: self.cache.size_bytes)
+        self.memory.count("scheduled_messages", lambda: self.schedule_memory.used_bytes)
+        self.memory.count("non_persistent_topics", lambda: self.memory_topics.budget.used_bytes)
+        if (offloading := self.offloading) is not None:
+            self.memory.count("offload_cache", lambda: offloading.store.cache.size_bytes)
 
     async def _open_if_owner(self, topic: str) -> Topic | None:
         name = TopicName.parse(topic)
@@ -178,12 +187,12 @@ class BrokerParts:
     def _build_topic_factory(self, context: BrokerContext) -> None:
         clock, settings, limits = context.clock, context.settings, context.settings.limits
         self._gate = SessionGate(context.store)
-        self.cache = TailCache(limits.tail_cache_bytes)
+        self.cache = TailCache(self.memory.tail_cache_bytes)
         self.counters = TopicCounters()
         self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
             context.forwarder,
-            ByteBudget(limits.forwarding_bytes),
+            self.memory.forwarding,
             clock,
             context.random,
             ForwardCounters(),
@@ -255,6 +264,7 @@ class BrokerParts:
             self.counters,
             self._factory.create,
             self.spill_store,
+            self.memory,
         )
         self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me, self.offloading)
         self._arrivals = Arrivals(
@@ -374,6 +384,7 @@ class BrokerParts:
                 ownership=self.ownership,
                 arrivals=self._arrivals,
                 cache=self.cache,
+                memory=self.memory,
                 offloading=self.offloading,
                 clock=context.clock,
             ),
@@ -438,7 +449,9 @@ class BrokerParts:
 
     def _add_queues(self, context: BrokerContext, requests: RequestContext) -> None:
         self.router = router = Router(
-            self.links, QueueLocator(self.link_server, self.directory, context.clock)
+            self.links,
+            QueueLocator(self.link_server, self.directory, context.clock),
+            self.memory.exchanges,
         )
         shared = QueueContext(
             context.settings.exchanges,

@@ -25,6 +25,7 @@ Subpackages (each may import only the ones below it):
 - `subscriptions`: cursors, consumers and their options.
 - `dispatch`: delivers messages to consumers.
 - `log`: writes and reads the messages in ledgers.
+- `memory`: the broker's memory budget.
 - `state`: cursors, deduplication, and the records of the state ledger.
 - `rates`: rate limits, and the budgets of pending bytes.
 """

@@ -28,11 +28,11 @@ class Served:
 
 @asynccontextmanager
 async def served(
-    made: World, name: str = "b1", policies: TopicPolicies = NO_POLICIES
+    made: World, name: str = "b1", policies: TopicPolicies = NO_POLICIES, **settings: Any
 ) -> AsyncIterator[Served]:
     server = grpc.aio.server(options=SERVER_OPTIONS)
     port = server.add_insecure_port("127.0.0.1:0")
-    node = await made.broker(name, policies, address=Address("127.0.0.1", port))
+    node = await made.broker(name, policies, address=Address("127.0.0.1", port), **settings)
     service = BrokerService(node.broker, "cluster", relays=10)
     server.add_generic_rpc_handlers((service.handlers(),))
     await server.start()

@@ -303,6 +303,22 @@ async def test_bookies_without_space_are_not_failed_but_tried_again() -> None:
         await writer.close()
 
 
+async def test_a_bookie_that_is_a_little_behind_in_many_ledgers_counts_as_failed() -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        limits = replace(LIMITS, slow_bookie_bytes=2_500, overload_timeout_s=600)
+        store = made.new_store(limits=limits)
+        writers = [await store.create(THREE) for _ in range(5)]
+        made.bookies["k3"].add_status = Status.OVERLOADED
+
+        for writer in writers:
+            await writer.add(bytes(1_000))
+
+        await until(lambda: any(writer._core.failed_slots for writer in writers))
+        for writer in writers:
+            await writer.close()
+        assert store.writers.late_bytes.total() == 0
+
+
 async def test_a_bookie_without_space_for_too_long_is_replaced() -> None:
     async with cluster("k1", "k2", "k3", "k4") as made:
         made.store = made.new_store(limits=replace(LIMITS, overload_timeout_s=0.01))

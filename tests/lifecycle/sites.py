@@ -7,7 +7,7 @@ import copy
 import os
 import re
 import socket
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from bookie.node import BookieNode
@@ -69,6 +69,8 @@ LIMITS = BrokerLimits(
     ),
 )
 """Limits with short intervals for periodic work, and without short timeouts."""
+SMALL_BUDGET = replace(LIMITS, memory_budget_bytes=64 << 10)
+"""The limits of every second broker, so that all steps meet evictions and waiting producers."""
 OFFLOAD = OffloadLimits(block_bytes=5_000, retry_max_s=0.2, sweep_interval_s=2, missing_object_s=0)
 
 PROTOCOLS = ("grpc", "kafka", "amqp", "mqtt")
@@ -299,7 +301,7 @@ class Site:
         settings = BrokerSettings(
             BrokerId(f"b{number}"),
             listen=ports["grpc"],
-            limits=LIMITS,
+            limits=LIMITS if number % 2 else SMALL_BUDGET,
             ledger=LedgerLimits(max_stripe_entries=3),
             offload=OFFLOAD,
             backup=BackupLimits(max_pause_s=30, retry_delay_s=0.1),

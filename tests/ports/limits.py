@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from broker.topic.memory.share import Account
 from magnetar import ConsumerType
 from magnetar.errors import BacklogQuotaExceeded
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
@@ -43,6 +44,25 @@ def refuses_until(case: Case, action: Callable[[], object], lift: Callable[[], o
     case.soon_refused(action)
     lift()
     case.soon_allowed(action)
+
+
+@limit(name="`memory_budget_bytes`")
+def memory_budget(case: Case) -> None:
+    writes = case.cluster.nodes[1].broker.memory.writes
+    account = Account(writes, case.tenant)
+
+    async def hold(size_bytes: int) -> None:
+        account.set(size_bytes)
+
+    case.cluster.run(hold(writes.max_bytes))
+    try:
+        before = case.stats().messages
+        publishing = case.in_background(partial(case.publishes, size=100_000))
+        case.until(lambda: case.tenant in dict([*writes._waiting]), "the producer waits")
+        assert case.stats().messages == before
+    finally:
+        case.cluster.run(hold(0))
+    publishing.result(WAIT_S)
 
 
 # --- sizes and schemas

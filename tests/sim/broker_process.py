@@ -105,6 +105,7 @@ class BrokerProcess(LedgerUser):
         address = Address(self.name, BROKER_PORT)
         config = self.world.config
         limits = BrokerLimits(
+            memory_budget_bytes=config.memory_budget_bytes,
             tail_cache_bytes=4_000,
             read_ahead_bytes=2_000,
             read_ahead_entries=20,

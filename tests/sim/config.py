@@ -108,6 +108,7 @@ class Config:
     page_ledgers: int = 500
     """Ledgers per page of a topic's record; see `metadata.ledger_pages`."""
     slow_bookie_bytes: int = 64 << 20
+    memory_budget_bytes: int = 0
     max_stripe_entries: int = 3
     speculative_read_min_s: float = 0.02
     add_timeout_s: float = 1.0
@@ -200,6 +201,7 @@ def draw(seed: int, workload: str) -> Config:
     _draw_repair(config)
     _draw_hand_offs(config)
     _draw_striping(config)
+    config.memory_budget_bytes = random.Random(f"{seed}/memory").choice((0, 0, 0, 256, 8_000))
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
     return config
 

@@ -1533,6 +1533,16 @@ CATALOG: tuple[Mutant, ...] = (
         workload="transactions",
     ),
     _mutant(
+        "eviction_skips_entries",
+        "M22: a reader continues after the entries that the memory budget has evicted",
+        (
+            "broker/topic/log/log_reader.py",
+            "self._next_ordinal = self._buffer[0].first_ordinal",
+            "self._ledger_id, self._entry_id = self._buffer[-1].position",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
         "txn_open_messages_delivered",
         "X5: consumers read past an open transaction in the tail cache",
         (

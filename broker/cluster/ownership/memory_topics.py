@@ -22,6 +22,7 @@ from broker.settings import BrokerLimits
 from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.memory.budget import BrokerMemory
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.retention.memory_keeper import MemoryBudget, MemoryKeeper
 from broker.topic.topic import Topic
@@ -64,6 +65,7 @@ class MemoryTopics:
         counters: TopicCounters,
         make: MakeTopic,
         spill_store: SpillStore,
+        broker_memory: BrokerMemory,
     ) -> None:
         self._me = me
         self._ownership = ownership
@@ -75,6 +77,7 @@ class MemoryTopics:
         self._cache = TailCache(limits.memory_tail_bytes)
         self._counters = counters
         self._make = make
+        self._broker_memory = broker_memory
         self.budget = MemoryBudget(limits.memory_bytes, spill_store, clock)
 
     async def lookup(
@@ -152,7 +155,7 @@ class MemoryTopics:
             keeper.segment_began,
             partial(self.budget.added, keeper),
         )
-        log = TopicLog(memory, self._cache, self._clock)
+        log = TopicLog(memory, self._cache, self._broker_memory, self._clock)
         topic = self._make(name.full, log, policies)
         keeper.keep(topic, log, memory)
         topic.memory = keeper

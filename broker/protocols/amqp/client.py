@@ -15,7 +15,7 @@ from broker.features.queues.routing.table import Table
 from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
 from broker.protocols.amqp.methods import Method, content_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
-from broker.protocols.tcp_port import WriteBuffer, certificate_of, register
+from broker.protocols.tcp_port import UnsentBytes, WriteBuffer, certificate_of, register
 from broker.service.broker import Broker
 from magnetar.concurrency.waiters import Waiters
 from metadata.brokers import AMQP
@@ -60,6 +60,7 @@ class Client:
         self.changed = Waiters()
         """Woken when a message is stored, and when the socket has data or room."""
         self.is_write_paused = False
+        self.unsent = UnsentBytes(broker, transport)
         self._transport = transport
         self._outgoing = WriteBuffer(self._send)
 
@@ -97,6 +98,7 @@ class Client:
     def _send(self, data: bytes) -> None:
         if not self._transport.is_closing():
             self._transport.write(data)
+            self.unsent.count(self.connection.tenant)
 
     def send(self, channel: int, method: Method, *values: Any) -> None:
         """Write a method frame. `values` are the method's fields, in their order."""

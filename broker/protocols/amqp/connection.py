@@ -26,9 +26,9 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, ReadBuffer
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 
-READ_AHEAD_BYTES: Final = 1 << 20
 MAX_LOGIN_FRAME_BYTES: Final = 32 << 10
 FRAMES_PER_TURN: Final = 768
 FRAMES_PER_MESSAGE: Final = 3
@@ -73,7 +73,8 @@ class AmqpConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._silent_beats = 0
-        ahead_bytes = READ_AHEAD_BYTES if self._is_open else 2 * MAX_LOGIN_FRAME_BYTES
+        memory = self._context.broker.memory
+        ahead_bytes = memory.socket_read_ahead_bytes if self._is_open else 2 * MAX_LOGIN_FRAME_BYTES
         if self._received.add(data, ahead_bytes):
             self._client.changed.wake()
 
@@ -83,6 +84,7 @@ class AmqpConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Give the consumers credit again, because the socket has room."""
         self._client.is_write_paused = False
+        self._client.unsent.clear()
         self._client.changed.wake()
         for channel in self._channels.values():
             channel.consuming.offer()
@@ -90,6 +92,7 @@ class AmqpConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Allow `CLOSE_TIMEOUT_S` for handling the frames that have already arrived."""
         self._is_lost = self._client.is_write_paused = True
+        self._client.unsent.clear()
         self._client.changed.wake()
         self._interrupt_after(CLOSE_TIMEOUT_S)
 
@@ -126,6 +129,7 @@ class AmqpConnection(asyncio.Protocol):
             self._transport.abort()
         else:
             self._transport.close()
+        free_when_unused(self, self._client)
 
     def _release(self) -> list[asyncio.Future[MagnetarError | None]]:
         """Requeue the unacknowledged messages, and start deleting the exclusive queues."""

@@ -68,8 +68,8 @@ class Consumer:
         return 0 if self._channel.client.is_write_paused else self._room()
 
     def deliver(self, message: Message, held: Held) -> bool:
-        """Send a message to the client, or return False if a prefetch limit is reached."""
-        if not self._room():
+        """Send a message to the client, or return False at a limit of prefetch or memory."""
+        if not self._room() or self._channel.client.unsent.is_full:
             return False
         channel = self._channel
         tag = channel.track(held, self, no_ack=self.no_ack)

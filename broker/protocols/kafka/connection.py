@@ -50,10 +50,12 @@ from broker.protocols.kafka.users import Users
 from broker.protocols.tcp_port import (
     OpenConnection,
     ReadBuffer,
+    UnsentBytes,
     certificate_of,
     listener_of,
     register,
 )
+from broker.topic.memory.share import Account
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     AlreadyClosed,
@@ -62,11 +64,13 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import KAFKA
 
 MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
-READ_AHEAD_BYTES: Final = 1 << 20
+SMALL_REQUEST_BYTES: Final = 64 << 10
+"""A larger produce request is read only once the memory budget has room for it."""
 REQUESTS_PER_TURN: Final = 16
 
 Handle = Callable[[Any], Awaitable[object]]
@@ -97,13 +101,16 @@ class KafkaConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._received = ReadBuffer(self._transport)
+        self._unsent = UnsentBytes(self._context.broker, self._transport)
+        self._request = Account(self._context.broker.memory.kafka, tenant="")
         connection = register(self._context.broker, KAFKA, transport, self)
         self._client = Client(self._context, connection, certificate_of(transport))
         self._client.listener = listener_of(self._context.broker, transport)
         self._login = Login(self._client)
         self._producers = Producers(self._client, self._respond)
         self._shares = ShareSessions(self._client)
-        self._handlers = _handlers(self._client, self._login, self._producers)
+        self._fetches = Fetches(self._client)
+        self._handlers = _handlers(self._client, self._login, self._producers, self._fetches)
         self._handlers |= _share_handlers(self._client, self._shares)
         self._connections.add(self)
         self._task = asyncio.get_running_loop().create_task(
@@ -112,7 +119,10 @@ class KafkaConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
-        ahead_bytes = READ_AHEAD_BYTES if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+        memory = self._context.broker.memory
+        ahead_bytes = (
+            memory.socket_read_ahead_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
+        )
         if self._received.add(data, ahead_bytes):
             self._changed.wake()
 
@@ -121,11 +131,13 @@ class KafkaConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._is_write_paused = False
+        self._unsent.clear()
         self._changed.wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the current request, unless it is a produce request without acks."""
         self._is_lost = True
+        self._unsent.clear()
         self._changed.wake()
         if self._task.done():
             self._connections.discard(self)
@@ -156,9 +168,11 @@ class KafkaConnection(asyncio.Protocol):
 
     def _ended(self, _task: asyncio.Task[None]) -> None:
         self._idle.cancel()
+        self._request.set(0)
         self._respond()
         self._producers.close()
         self._shares.close()
+        self._fetches.close()
         self._client.closed()
         self._context.broker.connections.remove(self._client.connection)
         if self._is_lost:
@@ -167,6 +181,7 @@ class KafkaConnection(asyncio.Protocol):
             self._transport.abort()
         else:
             self._transport.close()
+        free_when_unused(self, self._producers)
 
     # --- requests
 
@@ -192,6 +207,7 @@ class KafkaConnection(asyncio.Protocol):
         while True:
             for _ in range(REQUESTS_PER_TURN):
                 await self._handle_next()
+                self._request.set(0)
             await yield_to_loop()
 
     async def _handle_next(self) -> None:
@@ -236,11 +252,14 @@ class KafkaConnection(asyncio.Protocol):
             await self._receive(SIZE.size)
         (size,) = SIZE.unpack_from(self._received)
         limit = self._limits.max_request_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
-        if size > limit and self._login.is_done:
-            await self._receive(SIZE.size + len(PRODUCE_KEY))
+        if size > min(limit, SMALL_REQUEST_BYTES) and self._login.is_done:
+            if len(self._received) < SIZE.size + len(PRODUCE_KEY):
+                await self._receive(SIZE.size + len(PRODUCE_KEY))
             if self._received.startswith(PRODUCE_KEY, SIZE.size):
-                del self._received[: SIZE.size]
-                return LargeRequest(self._read, size, limit)
+                await self._reserve(min(size, limit))
+                if size > limit:
+                    del self._received[: SIZE.size]
+                    return LargeRequest(self._read, size, limit)
         if not 0 <= size <= limit:
             raise InvalidFrame(
                 f"invalid request of {size:,} bytes: the limit is {limit:,} (setting"
@@ -252,6 +271,12 @@ class KafkaConnection(asyncio.Protocol):
             frame = bytes(view[SIZE.size : end])
         del self._received[:end]
         return frame
+
+    async def _reserve(self, size_bytes: int) -> None:
+        request = self._request
+        request.tenant = self._client.namespace.tenant
+        async with request.share.claim(request.tenant, self._client.connection.id, size_bytes):
+            request.set(size_bytes)
 
     async def _read(self, size_bytes: int) -> bytes:
         if len(self._received) < size_bytes:
@@ -293,6 +318,7 @@ class KafkaConnection(asyncio.Protocol):
             frames.append(response_frame(header, response))
         if frames and not self._transport.is_closing():
             self._transport.write(b"".join(frames))
+            self._unsent.count(self._client.namespace.tenant)
 
 
 async def _api_versions(
@@ -302,8 +328,10 @@ async def _api_versions(
     return cluster.ApiVersionsResponse(apis=_API_RANGES)
 
 
-def _handlers(client: Client, login: Login, producers: Producers) -> dict[type, Handle]:
-    brokers, fetches, administration = Cluster(client), Fetches(client), Topics(client)
+def _handlers(
+    client: Client, login: Login, producers: Producers, fetches: Fetches
+) -> dict[type, Handle]:
+    brokers, administration = Cluster(client), Topics(client)
     members, assigned, offsets = Groups(client), Consumers(client), Commits(client)
     transactions, credentials = Transactions(client), Users(client)
     replicas, inspector, rates = Maintenance(client), Inspection(client), Quotas(client)

@@ -122,6 +122,9 @@ class Producers:
         throttle_s = self._debt_s(batches)
         if throttle_s:
             await self.client.broker.clock.sleep(min(throttle_s, MAX_THROTTLE_S))
+        writes = self.client.broker.memory.writes
+        if not writes.has_room(tenant := self.client.namespace.tenant):
+            await writes.wait_for_turn(tenant, self.client.connection.id)
         deadline_s = asyncio.get_running_loop().time() + MAX_HOLD_S
         for batch in batches:
             try:
@@ -231,6 +234,7 @@ class Producers:
             raise NotOwner("the partition's session has ended; send the batch again")
         session, header = producer.session, batch.header
         producer.is_idle = False
+        session.has_turn = True  # the request has waited for the memory budget as a whole
         if is_congested := session.congested:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline_s):

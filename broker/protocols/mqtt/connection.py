@@ -19,11 +19,13 @@ from broker.protocols.mqtt.packets import V5, Codec, Login
 from broker.protocols.mqtt.websocket import WebSocket
 from broker.protocols.tcp_port import (
     OpenConnection,
+    UnsentBytes,
     WriteBuffer,
     certificate_of,
     register,
 )
 from broker.service.broker import Broker
+from broker.topic.memory.share import Account
 from broker.topic.publishing.own_producer import HEADER_BYTES
 from magnetar.errors import (
     InvalidArgument,
@@ -33,6 +35,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.mqtt_filters import without_share
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import MQTT
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
@@ -74,7 +77,9 @@ class MqttConnection(asyncio.Protocol):
         self._ping_timer: asyncio.TimerHandle | None = None
         self._connack: Properties = {}
         self._max_packet_bytes = MAX_CONNECT_BYTES
-        self._number = self._pending_bytes = self._taken_bytes = 0
+        self._number = self._taken_bytes = 0
+        self._pending = Account(broker.memory.mqtt, tenant="")
+        """Counts the credit of the requests that have no response yet."""
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
         self._is_login_slow = False
@@ -85,6 +90,7 @@ class MqttConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the time limit for the login."""
         self._transport = cast("asyncio.Transport", transport)
+        self._unsent = UnsentBytes(self._broker, self._transport)
         self._entry = register(self._broker, MQTT, transport, self)
         self._address, self._loop = self._entry.address, asyncio.get_running_loop()
         self._connections.add(self)
@@ -100,7 +106,9 @@ class MqttConnection(asyncio.Protocol):
         """Report an abnormal disconnect to the session's owner, unless it was told already."""
         self._leave(_lost())
         self._timer.cancel()
+        self._unsent.clear()
         self._connections.discard(self)
+        free_when_unused(self)
 
     def close(self) -> None:
         """Disconnect the client, because the broker is stopping."""
@@ -130,6 +138,7 @@ class MqttConnection(asyncio.Protocol):
         if self.closed:
             return
         self.closed = True
+        self._pending.set(0)
         self._broker.connections.remove(self._entry)
         if self._logging_in is not None:
             self._logging_in.cancel()
@@ -199,7 +208,8 @@ class MqttConnection(asyncio.Protocol):
         """Pause or resume reading, according to the credit."""
         must_wait = (
             (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))
-            or self._pending_bytes >= MAX_PENDING_BYTES
+            or self._pending.size_bytes >= MAX_PENDING_BYTES
+            or self._pending.is_full
             or (self._link is not None and not self._link.has_room(self))
         )
         if self._has_postponed and not must_wait:
@@ -249,8 +259,12 @@ class MqttConnection(asyncio.Protocol):
                     self._use(CONSUME)
             if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
                 event.credit_bytes = len(body) + aliased_bytes + REQUEST_OVERHEAD_BYTES
-                self._pending_bytes += event.credit_bytes
+                self._add_pending(event.credit_bytes)
             self._link.submit(self._number, event)
+
+    def _add_pending(self, size_bytes: int) -> None:
+        if not self.closed:
+            self._pending.set(max(self._pending.size_bytes + size_bytes, 0))
 
     def _may_publish(self, event: Event) -> bool:
         (principal, topic, rights), message = self._login, event.message
@@ -326,6 +340,7 @@ class MqttConnection(asyncio.Protocol):
         entry, (principal, topic, _) = self._entry, self._login
         entry.tenant, entry.client_key = topic.tenant, (principal.role, topic.full, client_id)
         entry.namespace = f"{topic.tenant}/{topic.namespace}"
+        self._pending.tenant = topic.tenant
         entry.describe_client(client_id=client_id)
         self._broker.connections.admit(entry, principal, topic.tenant)
         self._traffic: TenantUse = principal.traffic(topic.full)
@@ -365,7 +380,7 @@ class MqttConnection(asyncio.Protocol):
         if kind == Event.PUBLISH:
             self._deliver(event)
             return
-        self._pending_bytes -= event.credit_bytes
+        self._add_pending(-event.credit_bytes)
         can_refuse = self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
         if event.problem and not can_refuse:
             self.end(Refusal(Reason(event.reason), event.problem))
@@ -404,6 +419,7 @@ class MqttConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Return the credit that was withheld while the socket was full."""
         self._is_write_paused = False
+        self._unsent.clear()
         self._return_credit()
 
     def _send(self, event: Event) -> None:
@@ -418,3 +434,4 @@ class MqttConnection(asyncio.Protocol):
             self.abort()
         elif not self._transport.is_closing():
             self._transport.write(data)
+            self._unsent.count(self._pending.tenant)

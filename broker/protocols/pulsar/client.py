@@ -10,7 +10,7 @@ from typing import Any, Final
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import encode
-from broker.protocols.tcp_port import WriteBuffer, listener_of, register
+from broker.protocols.tcp_port import UnsentBytes, WriteBuffer, listener_of, register
 from magnetar.errors import InvalidArgument
 from metadata.brokers import PULSAR
 
@@ -52,6 +52,7 @@ class Client:
         self._frames = WriteBuffer(self._send)
         self.write = self._frames.write
         self._tasks: set[asyncio.Task[None]] = set()
+        self.unsent = UnsentBytes(broker, transport)
         self._requests = 0
         self._pauses: set[str] = set()
         transport.set_write_buffer_limits(self._backlog_limit // 4)
@@ -61,6 +62,10 @@ class Client:
     def send(self, name: str, **fields: Any) -> None:
         """Write a command, given its field in `Command`."""
         self.write(encode(name, **fields))
+
+    def backlog_bytes(self) -> int:
+        """Return the size by which dispatch decides whether to pause."""
+        return self._backlog_limit if self.unsent.is_full else self.unsent_bytes()
 
     def unsent_bytes(self) -> int:
         """Return the number of bytes that were written but have not reached the socket."""
@@ -73,6 +78,7 @@ class Client:
         if self.is_closed or self._transport.is_closing():
             return
         self._transport.write(data)
+        self.unsent.count(next(iter(self.connection.uses), ""))
         after_bytes = self.unsent_bytes()
         if after_bytes > self._backlog_limit + MAX_UNSENT_BYTES:
             self.abort("it does not read its responses")
@@ -155,6 +161,7 @@ class Client:
     def closed(self) -> None:
         """Cancel all tasks, because the connection has ended."""
         self.is_closed = True
+        self.unsent.clear()
         self.broker.connections.remove(self.connection)
         for task in self._tasks:
             task.cancel()

@@ -24,6 +24,7 @@ from broker.protocols.pulsar.transactions import Transactions
 from broker.protocols.tcp_port import OpenConnection, certificate_of
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
+from magnetar.runtime.cycles import free_when_unused
 
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
@@ -62,9 +63,11 @@ class PulsarConnection(asyncio.Protocol):
         self.client.closed()
         self._producers.connection_lost()
         self._consumers.connection_lost()
+        free_when_unused(self, self.client)
 
     def resume_writing(self) -> None:
         """Resume delivery, because the socket has room."""
+        self.client.unsent.clear()
         self._consumers.resume()
 
     def data_received(self, data: bytes) -> None:

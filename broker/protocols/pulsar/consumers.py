@@ -59,6 +59,7 @@ from magnetar.errors import (
     TransactionAborted,
     TransactionConflict,
 )
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 
 MAX_PERMITS: Final = 1 << 31
@@ -240,7 +241,7 @@ class Consumer:
                 opening,
                 self._deliver,
                 self._on_ended,
-                client.unsent_bytes,
+                client.backlog_bytes,
                 self._on_event,
             )
             self._traffic = consumers.login.principal.traffic(opening.topic)
@@ -598,6 +599,7 @@ class Consumer:
             asyncio.get_running_loop().call_soon(lambda: session.close(counted=False))
         elif session is not None:
             session.close(counted=False)
+        free_when_unused(self)
 
 
 def _check_supported(request: pb.Subscribe) -> None:

@@ -25,6 +25,7 @@ from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.service.administration.requests import AuditEntry
+from broker.topic.memory.share import Account
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import content_of
 from broker.topic.publishing.unordered_ids import Content, UnorderedIds
@@ -44,6 +45,7 @@ from magnetar.errors import (
     TopicTerminated,
     TransactionAborted,
 )
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.topic import TopicName
 from metadata.levels import EXTENDED_ENTRIES
@@ -53,6 +55,8 @@ GENERATED_PREFIX: Final = "~pulsar-"
 MAX_PAUSE_S: Final = 1.0
 """How long congested producers may keep the acknowledgements of their connection unread."""
 SEND_OVERHEAD_BYTES: Final = 500
+MIN_PENDING_BYTES: Final = 64 << 10
+"""What a connection may keep even if the broker's memory budget is used up."""
 
 _log = logging.getLogger(__name__)
 _refusals = LogThrottle()
@@ -110,10 +114,14 @@ class Producers:
         if len(self._open_errors) < self.client.limits.max_streams:
             self._open_errors[producer.id] = message
 
-    def count_waiting(self, size_bytes: int) -> None:
+    def count_waiting(self, account: Account, size_bytes: int) -> None:
         """Count batches that wait for congested topics, and stop reading if they are too many."""
         self._waiting_bytes += size_bytes
-        is_full = self._waiting_bytes > self.client.limits.pending_bytes
+        account.set(account.size_bytes + size_bytes)
+        limit_bytes = self.client.limits.pending_bytes
+        if not account.has_room:
+            limit_bytes = min(limit_bytes, MIN_PENDING_BYTES)
+        is_full = self._waiting_bytes > limit_bytes
         self.client.set_paused("producers", is_full)
         if is_full and self._pause is None:
             self._pause = self.client.spawn(self._limit_pause())
@@ -141,6 +149,7 @@ class Producer:
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
         self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
+        self._account = Account(producers.client.broker.memory.waiting, tenant="")
         self._published: deque[pb.Send] = deque()
         self._refused: tuple[pb.Send, MagnetarError] | None = None
         self._close_request: int | None = None
@@ -212,6 +221,7 @@ class Producer:
                 raise ProducerFenced(str(error)) from None  # as Pulsar responds
             raise
         session.stops_at_refusal = True
+        self._account.tenant = TopicName.parse(session.topic).tenant
         self._traffic = principal.traffic(session.topic)
         if (refusal := session.quota_refusal()) is not None:
             raise refusal
@@ -247,7 +257,7 @@ class Producer:
             self._publish(session, request, batch)
             return
         self._waiting.append((request, memoryview(bytes(batch))))
-        self._producers.count_waiting(len(batch) + SEND_OVERHEAD_BYTES)
+        self._producers.count_waiting(self._account, len(batch) + SEND_OVERHEAD_BYTES)
         if self._task is None:
             self._task = self._client.spawn(self._publish_waiting(session))
 
@@ -258,7 +268,7 @@ class Producer:
                 if self._must_compare(session):
                     await self._compare(session, *self._waiting[0])
                 request, batch = self._waiting.popleft()
-                self._producers.count_waiting(-len(batch) - SEND_OVERHEAD_BYTES)
+                self._producers.count_waiting(self._account, -len(batch) - SEND_OVERHEAD_BYTES)
                 self._publish(session, request, batch)
         self._task = None
         self._finish_if_done()
@@ -410,10 +420,12 @@ class Producer:
         self._forget_waiting()
         if self._session is not None:
             self._session.close(permanently=permanently)
+        free_when_unused(self)
 
     def _forget_waiting(self) -> None:
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        waiting, self._waiting = self._waiting, deque()
-        self._producers.count_waiting(-sum(len(one) + SEND_OVERHEAD_BYTES for _, one in waiting))
+        self._waiting = deque()
+        if self._account.size_bytes:
+            self._producers.count_waiting(self._account, -self._account.size_bytes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 
 from broker.api.connection import TenantUse
 from broker.api.requests import Delivery, InitialPosition, Notification, Principal
@@ -19,10 +20,14 @@ from broker.protocols.rpc.stream_codec import (
     positions_of,
 )
 from broker.protocols.rpc.stream_writer import Context, StreamWriter
+from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
 from broker.service.broker import Broker
 from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.memory.share import Account
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, LedgerClosed, MagnetarError, TopicMoved
+from magnetar.runtime.cycles import free_when_unused
+from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 
 MAX_PERMITS = 1 << 31
@@ -34,7 +39,10 @@ class ConsumerStream:
     def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
         self._broker = broker
         self._principal = principal
-        low_bytes = broker.settings.limits.consumer_backlog_bytes // 2
+        self._max_backlog_bytes = broker.settings.limits.consumer_backlog_bytes
+        self._unsent: UnsentDeliveries = getattr(context, "unsent", None) or UnsentDeliveries()
+        self._account: Account | None = None
+        low_bytes = self._max_backlog_bytes // 2
         self._writer = StreamWriter(context, self._drained, low_bytes)
         self._session: ConsumerSession | None = None
         self._traffic = TenantUse()
@@ -47,6 +55,11 @@ class ConsumerStream:
         try:
             await self._writer.run_beside(self._serve(opening, frames))
         finally:
+            free_when_unused(self)
+            self._writer.on_pending = None
+            if (account := self._account) is not None:
+                self._account = None
+                self._unsent.remove(account)
             if self._session is not None:
                 self._session.connection_lost()
 
@@ -62,10 +75,13 @@ class ConsumerStream:
                 open_consumer_of(opening),
                 self._deliver,
                 self._end,
-                lambda: self._writer.pending_bytes,
+                self._backlog_bytes,
                 self._event,
             )
             self._traffic = self._principal.traffic(session.topic)
+            tenant = TopicName.parse(session.topic).tenant
+            self._account = Account(self._broker.memory.deliveries, tenant)
+            self._writer.on_pending = partial(self._unsent.update, self._account)
             request_id.end()
             opened = pb.ConsumerOpened(
                 consumer_id=session.consumer_id,
@@ -160,6 +176,11 @@ class ConsumerStream:
             self._writer.put(done_frame(request_id, error))
         else:
             self._writer.put(last_message_frame(request_id, last))
+
+    def _backlog_bytes(self) -> int:
+        if self._account is not None and self._unsent.pauses(self._account, self._drained):
+            return self._max_backlog_bytes
+        return self._writer.pending_bytes
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
         frame = deliveries_frame(deliveries)

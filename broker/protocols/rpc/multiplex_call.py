@@ -14,10 +14,12 @@ from typing import Any, Final
 from broker.protocols.rpc.credentials import AUTHORIZATION
 from broker.protocols.rpc.stream_codec import error_of
 from broker.protocols.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
+from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
 from magnetar import request_id
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import Multiplexer, Substream
@@ -46,8 +48,14 @@ class SubstreamContext:
     """The gRPC context of one stream. Without `authorization`, it has the call's credentials."""
 
     def __init__(
-        self, context: Context, multiplexer: Multiplexer, stream: Substream, authorization: str
+        self,
+        context: Context,
+        multiplexer: Multiplexer,
+        stream: Substream,
+        authorization: str,
+        unsent: UnsentDeliveries,
     ) -> None:
+        self.unsent = unsent
         self._multiplexer = multiplexer
         self.substream = stream
         self.write = stream.write
@@ -80,6 +88,7 @@ class MultiplexCall:
         self._clock = clock
         self._random = random
         self._multiplexer = Multiplexer()
+        self._unsent = UnsentDeliveries()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._stopping = False
         self._unused: asyncio.Future[None] = self._multiplexer.create_future()
@@ -96,6 +105,7 @@ class MultiplexCall:
             else:
                 serving.result()
         finally:
+            free_when_unused(self)
             self._multiplexer.end()
             for task in self._tasks:
                 if not task.cancelling():  # a second cancellation would interrupt its cleanup
@@ -158,7 +168,9 @@ class MultiplexCall:
             )
         stream = self._multiplexer.add(opening.stream_id)
         request = request_id.given_or_new(opening.request_id, self._random)
-        context = SubstreamContext(self._context, self._multiplexer, stream, opening.authorization)
+        context = SubstreamContext(
+            self._context, self._multiplexer, stream, opening.authorization, self._unsent
+        )
         task = self._start(self._serve(opening.method, request, context))
         task.add_done_callback(lambda _: stream.close())
         stream.add_done_callback(lambda _: task.cancel())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from contextlib import closing
 from functools import partial
 
 from broker.api.connection import TenantUse
@@ -17,14 +18,18 @@ from broker.protocols.rpc.stream_codec import (
     receipts_frame,
 )
 from broker.protocols.rpc.stream_writer import Context, StreamWriter
+from broker.protocols.rpc.waiting_frames import Reservations, WaitingFrames
 from broker.service.broker import Broker
 from broker.topic.publishing.producer_session import ProducerSession
 from magnetar import request_id
-from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
+from magnetar.concurrency.waiters import Waiters
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, TopicMoved
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
 from magnetar.wire.multiplex import Substream
+from magnetar.wire.options import received_bytes
 from magnetar.wire.schemas import schema_of
 from metadata.levels import entry_formats
 
@@ -35,7 +40,10 @@ MAX_RECEIPTS_WAITING = 10_000
 class ProducerStream:
     """One Produce stream. It ends with an error frame, a `closed` frame, or a disconnect."""
 
-    def __init__(self, broker: Broker, principal: Principal, context: Context) -> None:
+    def __init__(
+        self, broker: Broker, principal: Principal, context: Context, reservations: Reservations
+    ) -> None:
+        self._reservations = reservations
         self._broker = broker
         self._principal = principal
         self._writer = StreamWriter(context)
@@ -44,12 +52,14 @@ class ProducerStream:
         self._traffic = TenantUse()
         self._closing = self._waits = False
         self._receipts_sent = asyncio.Event()
+        self._replied = Waiters()
 
     async def run(self, opening: pb.OpenProducer, frames: AsyncIterator[bytes]) -> None:
         """Serve until the stream ends."""
         try:
             await self._writer.run_beside(self._serve(opening, frames))
         finally:
+            free_when_unused(self)
             if self._session is not None:
                 self._session.close()
 
@@ -92,36 +102,79 @@ class ProducerStream:
             session.on_outdated = self._outdated
             if session.outdated:
                 self._outdated()
-            if isinstance(frames, Substream):
-                frames.set_handler(partial(self._publish_at_once, session))
-            async for frame in frames:
-                batches, closing = _read_frame(session, frame)
-                if batches and not closing and session.congested:
-                    await session.ready()
-                for batch in batches:
-                    self._traffic.bytes_in += len(batch)
-                    session.publish(batch)
-                if closing:
-                    self._closing = True
-                    self._close_if_done()
-                    return
-                while len(self._receipts) > MAX_RECEIPTS_WAITING:
-                    self._receipts_sent.clear()
-                    await self._receipts_sent.wait()
+            waiting = WaitingFrames(
+                self._broker.memory, self._reservations, session.topic, session.producer_name
+            )
+            with closing(waiting):
+                await self._publish_all(session, frames, waiting)
+            if self._closing:
+                self._close_if_done()
+                return
+            if waiting.has_dropped:
+                await self._ask_to_resend(
+                    session, waiting, is_multiplexed=isinstance(frames, Substream)
+                )
         except MagnetarError as error:
             self._end(error)
             return
         self._writer.finish()
 
-    def _publish_at_once(self, session: ProducerSession, frame: bytes) -> bool:
+    async def _publish_all(
+        self, session: ProducerSession, frames: AsyncIterator[bytes], waiting: WaitingFrames
+    ) -> None:
+        """Publish until the client closes the producer or the stream, or a frame is dropped."""
+        if isinstance(frames, Substream):
+            frames.set_handler(partial(self._publish_at_once, session, waiting))
+            frames.keep = waiting.keep
+        async for frame in frames:
+            size_bytes = len(frame)
+            batches, is_closing = _read_frame(session, frame)
+            if batches and not is_closing and session.congested:
+                if not isinstance(frames, Substream):
+                    size_bytes = received_bytes(size_bytes)
+                    if not waiting.keep(size_bytes):
+                        return
+                await session.ready()
+            self._publish(session, batches)
+            waiting.release(size_bytes)
+            del frame, batches  # an idle stream must not keep its last frame
+            if is_closing:
+                self._closing = True
+                return
+            while len(self._receipts) > MAX_RECEIPTS_WAITING:
+                self._receipts_sent.clear()
+                await self._receipts_sent.wait()
+
+    async def _ask_to_resend(
+        self, session: ProducerSession, waiting: WaitingFrames, *, is_multiplexed: bool
+    ) -> None:
+        """End the stream after all receipts, so that only the dropped batches are sent again."""
+        while session.outstanding and not session.closed:
+            await self._replied.wait()
+        if is_multiplexed:  # a call of its own must end now, because gRPC holds its frames
+            await session.ready()
+            await waiting.reserve()
+        error = ConnectionFailed(
+            "the broker had no memory for the latest batches (setting memory_budget_bytes); open"
+            " the stream again, and resend the batches that have no receipt"
+        )
+        session.end(error, keeps_access=True)
+
+    def _publish_at_once(
+        self, session: ProducerSession, waiting: WaitingFrames, frame: bytes
+    ) -> bool:
         """Publish the frame's batches and return True, unless the stream's task must wait first."""
         batches = decode_batches(frame)
         if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
             return False
+        self._publish(session, batches)
+        waiting.use_reservation(len(frame))
+        return True
+
+    def _publish(self, session: ProducerSession, batches: Sequence[Buffer]) -> None:
         for batch in batches:
             self._traffic.bytes_in += len(batch)
             session.publish(batch)
-        return True
 
     def _waiting(self) -> None:
         self._waits = True
@@ -152,6 +205,7 @@ class ProducerStream:
         else:
             self._receipts += receipts
             self._writer.put_later(self._frame)
+        self._replied.wake()
         if self._closing:
             asyncio.get_running_loop().call_soon(self._close_if_done)
 

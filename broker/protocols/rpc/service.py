@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import grpc
@@ -36,6 +37,7 @@ from broker.protocols.rpc.stream_codec import (
 from broker.protocols.rpc.stream_writer import Context
 from broker.protocols.rpc.topic_watch_stream import TopicWatchStream
 from broker.protocols.rpc.transaction_service import TransactionService
+from broker.protocols.rpc.waiting_frames import Reservations
 from broker.service.broker import Broker
 from broker.topic.replication.receiver import replicate_request
 from magnetar import __version__
@@ -76,9 +78,6 @@ class _StreamKind:
     reply: Callable[..., Any]
 
 
-_PRODUCE = _StreamKind(
-    "Produce", PRODUCE, "producer", produce_request, ProducerStream, pb.ProduceReply
-)
 _CONSUME = _StreamKind(
     "Consume", CONSUME, "consumer", consume_request, ConsumerStream, pb.ConsumeReply
 )
@@ -110,6 +109,10 @@ class BrokerService:
         self._pulls = PullService(broker, self.relay, self._connections)
         self._renewals = RenewalService(broker, open_channel, self._connections)
         self._redrives = RedriveService(broker, self.relay, self._renewals)
+        producer_stream = partial(ProducerStream, reservations=Reservations())
+        self._produce_kind = _StreamKind(
+            "Produce", PRODUCE, "producer", produce_request, producer_stream, pb.ProduceReply
+        )
         self._multiplex_calls: set[MultiplexCall] = set()
         self.streams = 0
 
@@ -159,7 +162,7 @@ class BrokerService:
         return addresses
 
     async def _produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
-        await self._serve_stream(_PRODUCE, frames, context)
+        await self._serve_stream(self._produce_kind, frames, context)
 
     async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_CONSUME, frames, context)

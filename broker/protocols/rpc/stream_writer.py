@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.multiplex import Substream
 
 Context = Any  # grpc.aio.ServicerContext[bytes, bytes], which the stubs cannot express
@@ -57,6 +58,8 @@ class StreamWriter:
         self._error: Exception | None = None
         self._keeping_alive: asyncio.Future[None] | None = None
         self.pending_bytes = 0
+        self.on_pending: Callable[[int], None] | None = None
+        """Called with each new value of `pending_bytes`."""
 
     def put(self, frame: bytes) -> None:
         """Queue a frame without waiting."""
@@ -66,9 +69,14 @@ class StreamWriter:
                 asyncio.get_running_loop().call_soon(self._drained)
             return
         self._frames.append(frame)
-        self.pending_bytes += len(frame)
+        self._add_pending(len(frame))
         self._idle = False
         self._wakeup.set()
+
+    def _add_pending(self, size_bytes: int) -> None:
+        self.pending_bytes += size_bytes
+        if self.on_pending is not None:
+            self.on_pending(self.pending_bytes)
 
     def writable_substream(self) -> Substream | None:
         """Return the multiplexed stream if a frame can go there at once, without the task."""
@@ -129,6 +137,7 @@ class StreamWriter:
                 raise self._error
         finally:
             ended = [*tasks, self._keeping_alive] if self._keeping_alive else [*tasks]
+            free_when_unused(self, *ended)
             for task in ended:
                 task.cancel()
             await asyncio.gather(*ended, return_exceptions=True)
@@ -141,11 +150,12 @@ class StreamWriter:
                 frame = self._frames.popleft()
                 if isinstance(frame, bytes):
                     await self._context.write(frame)
-                    self.pending_bytes -= len(frame)
+                    self._add_pending(-len(frame))
                     if self.pending_bytes < self._low_bytes:
                         self._drained()
                 else:
                     await self._context.write(frame())
+                del frame  # an idle stream must not keep its last frame
                 if self._has_capacity is not None and not self.is_full:
                     self._has_capacity.set()
             if self._finished:

@@ -207,6 +207,14 @@ def _blocked(topic: Topic) -> tuple[Blocked, ...]:
                 " written to bookies",
             )
         )
+    elif topic.publishing.producers and not topic.log.has_memory:
+        reasons.append(
+            Blocked(
+                "congested",
+                "writes to bookies have used up their part of this broker's memory_budget_bytes;"
+                " producers wait",
+            )
+        )
     elif held:
         reasons.append(
             Blocked(

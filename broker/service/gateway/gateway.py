@@ -55,13 +55,13 @@ class Gateway:
     ) -> None:
         self.broker = broker
         self.limits = broker.settings.gateway
-        self.producers = Producers(new_client, broker.clock, self.limits)
+        self.producers = Producers(new_client, broker.clock, self.limits, broker.memory.gateway)
         self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
         self._requests: set[GatewayRequest] = set()
         self._request_shares = ByteBudget(self.limits.max_requests)
         self._request_ended = Waiters()
         self._stopping = False
-        self._reading = ByteBudget(self.limits.pending_bytes)
+        self._reading = broker.memory.http_bodies
         self.requests_total = self.failed_requests_total = 0
 
     @asynccontextmanager
@@ -112,8 +112,8 @@ class Gateway:
         if not self._reading.has_room(tenant, (), size_bytes):
             raise Overloaded(
                 f"too many large requests of tenant {tenant} are arriving (its share of"
-                f" {self.limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
-                " retry later, or use another broker"
+                f" {self._reading.limit_bytes:,} bytes per broker; setting gateway.pending_bytes,"
+                " within memory_budget_bytes); retry later, or use another broker"
             )
         with self._reading.holding(tenant, size_bytes):
             yield

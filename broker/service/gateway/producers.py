@@ -65,7 +65,11 @@ class Producers:
     """Opens producers on demand, and closes them when they are idle."""
 
     def __init__(
-        self, new_client: Callable[[], Client], clock: Clock, limits: GatewayLimits
+        self,
+        new_client: Callable[[], Client],
+        clock: Clock,
+        limits: GatewayLimits,
+        pending: ByteBudget,
     ) -> None:
         self._new_client = new_client
         self._clock = clock
@@ -75,7 +79,7 @@ class Producers:
         self._slot_shares = ByteBudget(limits.max_producers)
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
-        self.pending = ByteBudget(limits.pending_bytes)
+        self.pending = pending
         """Counts the messages that wait for a producer or for their receipts."""
 
     async def publish(
@@ -192,8 +196,8 @@ class Producers:
                 )
             raise Overloaded(
                 f"too many messages of tenant {tenant} wait to be stored (its share of"
-                f" {self._limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
-                " retry later, or use another broker"
+                f" {pending.limit_bytes:,} bytes per broker; setting gateway.pending_bytes,"
+                " within memory_budget_bytes); retry later, or use another broker"
             )
         pending.take(tenant, names, size_bytes)
         try:

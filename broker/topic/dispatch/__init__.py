@@ -21,6 +21,7 @@ may be sent now.
 - `outcomes`: handles acknowledgement, redelivery and dead-lettering.
 - `waiting`: tracks messages that cannot be delivered yet.
 - `entry_cache`: caches the log entries of waiting messages.
+- `partly_sent`: evicts partly sent entries, and reads them again.
 - `key_order`, `key_phase`: keep messages with the same key in order.
 - `sticky_slots`: assigns keys to consumers by hash.
 - `expiry`: skips messages whose time to live has passed.

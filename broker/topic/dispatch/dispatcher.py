@@ -20,6 +20,7 @@ from broker.topic.dispatch.key_order import KeyOrder
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.ordered_turn import OrderedTurn
 from broker.topic.dispatch.outcomes import Order, OutcomeHandler, OutcomeHost
+from broker.topic.dispatch.partly_sent import PartlySentEntries
 from broker.topic.dispatch.picker import picker_for
 from broker.topic.dispatch.plain_turn import PlainTurn
 from broker.topic.dispatch.sender import Sender, SenderHost
@@ -99,6 +100,7 @@ class Dispatcher:
             clock,
             tracked=tracked,
         )
+        self._partly_sent = PartlySentEntries(self.sender, host, clock, self.schedule)
         self.paused = True
         self.restarts = 0
         """Number of calls to `restart`."""
@@ -143,10 +145,10 @@ class Dispatcher:
         """Keep the messages that compaction has erased from being sent out of a cache or queue."""
         self.reader.source.read_again()
         self._cache.close()
+        self._partly_sent.stop_reading()
         self._on_entries_read()  # a cancelled read must start again
-        entries = [piece.entry for piece in (*self.sender.redeliveries, *self.sender.unsent)]
-        unrouted = None if self._ordered is None else self._ordered.unrouted
-        entries += filter(None, (self.reader.filtered, unrouted))
+        entries = [piece.entry for queue in self.sender.queues() for piece in queue]
+        entries += filter(None, [self.reader.filtered])
         for entry in dict.fromkeys(entries):
             (current,) = await self._log.compacted_blocks.without_erased([entry])
             if current.removed and not self._is_closed:
@@ -171,12 +173,14 @@ class Dispatcher:
     @property
     def problem(self) -> str | None:
         """The error that currently makes reads of the log fail, or None."""
-        return self.reader.problem or self._cache.problem
+        return self.reader.problem or self._cache.problem or self._partly_sent.problem
 
     @property
     def is_reading(self) -> bool:
         """Whether the next delivery may be waiting for a read of the log."""
-        return self.reader.source.is_reading or self._cache.is_reading
+        return (
+            self.reader.source.is_reading or self._cache.is_reading or self._partly_sent.is_reading
+        )
 
     @property
     def switching(self) -> bool:
@@ -201,7 +205,7 @@ class Dispatcher:
             and not self.sender.redeliveries
             and not self.sender.unsent
             and self.reader.at_end
-            and (self._ordered is None or self._ordered.all_routed)
+            and not self.sender.unrouted
         )
 
     # --- consumers
@@ -308,8 +312,7 @@ class Dispatcher:
     def _clear(self) -> None:
         self.outcomes.clear()
         self._cache.close()
-        self.sender.redeliveries.clear()
-        self.sender.unsent.clear()
+        self._partly_sent.clear()
         self.sender.has_untracked = False
         if self._ordered is not None:
             self._ordered.clear()
@@ -328,11 +331,14 @@ class Dispatcher:
         self._host.expiry.begin_turn()
         self.outcomes.release_due()
         self.sender.begin_turn(TURN_BYTES, len(self.consumers))
-        if self._ordered is None:
+        if self._partly_sent.is_evicted:
+            self._partly_sent.read_again()
+        elif self._ordered is None:
             self._plain.run()
         else:
             self._ordered.run(self._clock.monotonic_s())
         self.sender.end_turn()
+        self._partly_sent.turn_ended()
         if self.sender.budget <= 0:
             self.schedule()
         else:

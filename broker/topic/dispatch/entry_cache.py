@@ -10,6 +10,7 @@ from broker.settings import BrokerLimits
 from broker.topic.dispatch.in_flight import Key
 from broker.topic.log.compacted_log import ReadableLog
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.tail_cache import ENTRY_OVERHEAD_BYTES
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.ids import EntryId, LedgerId
@@ -36,6 +37,7 @@ class EntryCache:
         on_trimmed: Callable[[Key], None],
     ) -> None:
         self.log = log
+        self._read_ahead = log.memory.read_ahead
         self._limits = limits
         self._clock = clock
         self._waiting = waiting
@@ -67,11 +69,17 @@ class EntryCache:
         while self._size_bytes > self._limits.read_ahead_bytes and len(self._entries) > 1:
             _, oldest = self._entries.popitem(last=False)
             self._size_bytes -= len(oldest.body)
+        self._count()
 
     def drop(self, key: Key) -> None:
         entry = self._entries.pop(key, None)
         if entry is not None:
             self._size_bytes -= len(entry.body)
+            self._count()
+
+    def _count(self) -> None:
+        size_bytes = self._size_bytes + len(self._entries) * ENTRY_OVERHEAD_BYTES
+        self._read_ahead.hold(self.log.tenant, self, size_bytes)
 
     @property
     def is_reading(self) -> bool:
@@ -82,9 +90,14 @@ class EntryCache:
         if self._task is not None:
             self._task.cancel()
             self._task = None
+        self.evict()
+        self.problem = None
+
+    def evict(self) -> None:
+        """Empty the cache."""
         self._entries.clear()
         self._size_bytes = 0
-        self.problem = None
+        self._count()
 
     async def _read(self, key: Key) -> None:
         ledger_id, entry_id = key
@@ -95,7 +108,8 @@ class EntryCache:
         found: list[StoredEntry] = []
         while key in self._waiting:
             try:
-                found = await self.log.read(after, run, self._limits.read_ahead_bytes)
+                max_bytes = self._read_ahead.read_bytes(self.log.tenant)
+                found = await self.log.read(after, run, max_bytes)
                 if found:
                     break
             except MagnetarError as error:

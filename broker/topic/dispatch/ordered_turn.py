@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.outcomes import Order, OutcomeHandler, keyed_of
@@ -16,13 +15,6 @@ from broker.topic.state.redelivery import NEVER_FAILED, History
 from magnetar.errors import InvalidFrame
 
 Keys = Sequence[str | None]
-
-
-class Unrouted(NamedTuple):
-    """The messages of an entry that could not be routed yet because of a limit."""
-
-    entry: StoredEntry
-    mask: int
 
 
 class OrderedTurn:
@@ -44,23 +36,11 @@ class OrderedTurn:
         self._outcomes = outcomes
         self._order = order
         self._wake_in = wake_in
-        self._unrouted: Unrouted | None = None
         self._recheck_waiting = False
         self._stalled_since_s: float | None = None
 
     def clear(self) -> None:
-        self._unrouted = None
         self._stalled_since_s = None
-
-    @property
-    def all_routed(self) -> bool:
-        """Whether all messages read from the log have been routed."""
-        return self._unrouted is None
-
-    @property
-    def unrouted(self) -> StoredEntry | None:
-        """The entry that was read from the log, but is not fully routed."""
-        return self._unrouted and self._unrouted.entry
 
     def run(self, now_s: float) -> None:
         """Send messages until the turn's byte budget is spent or nothing more can be sent."""
@@ -209,9 +189,8 @@ class OrderedTurn:
         capacity = sender.fresh_capacity()
         if capacity <= 0:
             return False
-        unrouted, self._unrouted = self._unrouted, None
-        if unrouted is not None:
-            entry, mask = unrouted
+        if sender.unrouted:
+            entry, mask, *_ = sender.unrouted.pop()
         else:
             read = sender.reader.next()
             if read is None:
@@ -223,7 +202,7 @@ class OrderedTurn:
         )
         if mask.bit_count() > capacity:
             now = lowest_bits(mask, capacity)
-            self._unrouted = Unrouted(entry, mask ^ now)
+            sender.unrouted.append(Piece(entry, mask ^ now, 0, "", None, True))
             mask = now
         if mask:
             self._route(entry, mask)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import MutableSequence, Sequence
 from typing import NamedTuple, Protocol
 
 from broker.api.requests import Delivery
@@ -140,7 +140,11 @@ class Sender:
         """Redeliveries to send next."""
         self.unsent: deque[Piece] = deque()
         """Messages read from the log but not yet sent."""
+        self.unrouted: list[Piece] = []
+        """With key ordering, the rest of an entry that a limit has kept from being routed."""
         self.has_untracked = False
+        self.has_sent = False
+        """Whether the last turn has sent a message."""
         self.is_queue = False
         """Whether consumers take turns message by message, and redeliveries keep their order."""
         self._pace = Pace()
@@ -163,6 +167,10 @@ class Sender:
 
         Some of these consumers may have fallen below the limit since then.
         """
+
+    def queues(self) -> tuple[MutableSequence[Piece], ...]:
+        """Return all queues that keep entries from one turn to the next."""
+        return self.redeliveries, self.unsent, self.unrouted
 
     # --- turns
 
@@ -195,6 +203,7 @@ class Sender:
         """End a dispatch turn by flushing its deliveries to the consumers."""
         self.opened.forget()
         served, self._served = self._served, {}
+        self.has_sent = bool(served)
         for consumer in served.values():
             consumer.flush()
             if consumer.parked:  # the flush may have freed capacity

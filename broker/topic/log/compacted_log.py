@@ -34,6 +34,8 @@ class CompactedLog:
         self._tombstones_from = 0
         self.transactions = log.transactions
         self.stable = log.stable
+        self.memory = log.memory
+        self.tenant = log.tenant
 
     def begin_at(self, floor: int) -> None:
         """Note that the consumer starts anew at this ordinal.

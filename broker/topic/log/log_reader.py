@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from broker.settings import BrokerLimits
 from broker.topic.log.compacted_log import ReadableLog
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.tail_cache import ENTRY_OVERHEAD_BYTES, memory_bytes
 from ledger.position import Position
 from magnetar.errors import CorruptRecord, MagnetarError
 from magnetar.ids import EntryId, LedgerId
@@ -25,7 +26,7 @@ class LogReader:
     """Returns the entries before the first open transaction, reading ahead in the background.
 
     If `next` returns None because a read is needed, `wake` is called when the read completes. One
-    read of up to `read_ahead_bytes` runs at a time.
+    read of up to `read_ahead_bytes` runs at a time. The memory budget may shorten it.
 
     If entries are lost, the reader stops and calls `on_held_up` with the reason every
     `LOST_RETRY_S`. It continues once an operator has skipped the lost messages. To detect this, it
@@ -50,6 +51,9 @@ class LogReader:
         self._wake = wake
         self._buffer: deque[StoredEntry] = deque()
         self._buffered_bytes = 0
+        self._read_ahead = log.memory.read_ahead
+        self._refill_bytes = 0
+        """The next read starts when the buffer falls below this size."""
         self._ledger_id = -1
         self._entry_id = -1
         self._task: asyncio.Task[None] | None = None
@@ -92,7 +96,15 @@ class LogReader:
 
     def close(self) -> None:
         """Stop reading and drop what was read ahead."""
-        self._refused_ordinal = self._unstable_ordinal = -1
+        self._refused_ordinal = -1
+        self.evict()
+
+    def evict(self) -> None:
+        """Drop what was read ahead. `next` reads it again."""
+        self._unstable_ordinal = -1
+        if self._buffer:
+            self._next_ordinal = self._buffer[0].first_ordinal
+            self._read_ahead.hold(self.log.tenant, self, 0)
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -107,7 +119,9 @@ class LogReader:
                 return None
             entry = self._buffer.popleft()
             self._buffered_bytes -= len(entry.body)
-            if self._task is None and self._buffered_bytes < self._limits.read_ahead_bytes // 2:
+            if not self._buffer:
+                self._read_ahead.hold(self.log.tenant, self, 0)
+            if self._task is None and self._buffered_bytes < self._refill_bytes:
                 newest = self._buffer[-1] if self._buffer else entry
                 self._read_after(newest.ledger_id, newest.entry_id)
         else:
@@ -143,9 +157,7 @@ class LogReader:
             try:
                 if self._is_inexact(after):
                     after = max(after, await self.log.before_ordinal(self._given_up_below()))
-                found = await self.log.read(
-                    after, self._limits.read_ahead_entries, self._limits.read_ahead_bytes
-                )
+                found = await self._read_entries(after)
                 self.problem = None
                 break
             except LOST as error:
@@ -162,6 +174,7 @@ class LogReader:
         self._task = None
         self._buffer.extend(stable := self.log.stable(found))
         self._buffered_bytes += sum(len(entry.body) for entry in stable)
+        self._read_ahead.hold(self.log.tenant, self, memory_bytes(self._buffer))
         if len(stable) < len(found):
             self._unstable_ordinal = found[len(stable)].first_ordinal
         if stable:
@@ -171,6 +184,19 @@ class LogReader:
         elif after > Position(LedgerId(self._ledger_id), EntryId(self._entry_id)):
             # The end of the log was lost, and given up.
             self._ledger_id, self._entry_id = after.ledger_id, after.entry_id
+
+    async def _read_entries(self, after: Position) -> list[StoredEntry]:
+        # Retries take no permit, or an outage would slow down the reads of all other topics.
+        async with nullcontext() if self.problem else self._read_ahead.reads.permit():
+            max_bytes = self._read_ahead.read_bytes(self.log.tenant)
+            max_entries = self._limits.read_ahead_entries
+            if max_bytes < self._limits.read_ahead_bytes:
+                max_entries = min(max_entries, max_bytes // ENTRY_OVERHEAD_BYTES)
+            found = await self.log.read(after, max_entries, max_bytes)
+        # An entry that exceeds this reader's part of the budget would be evicted before its use.
+        fits = found and len(found[-1].body) <= self._read_ahead.buffer_bytes(self.log.tenant)
+        self._refill_bytes = max_bytes // 2 if fits else 0
+        return found
 
     async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:
         """Wait until an operator skips the lost entries, and return the position after which to

@@ -10,6 +10,7 @@ from broker.settings import BrokerLimits
 from broker.topic.log.holes import LOST
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.log.tail_cache import memory_bytes
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.priority_index import Key
 from ledger.position import Position
@@ -67,6 +68,7 @@ class PriorityReader:
         self._plain = plain
         self._log = log
         self._index = log.priorities
+        self._read_ahead = log.memory.read_ahead
         self._limits = limits
         self._clock = clock
         self._wake = wake
@@ -106,16 +108,22 @@ class PriorityReader:
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        for known in (self._after, self._held_at, self._buffer, self._lost):
+        for known in (self._after, self._held_at, self._lost):
             known.clear()
+        self.evict()
         self._plain.close()
 
     def read_again(self) -> None:
         if self._task is not None:
             self._task.cancel()
             self._task = None
-        self._buffer.clear()
+        self.evict()
         self._plain.read_again()
+
+    def evict(self) -> None:
+        """Drop what was read ahead. `next` reads it again."""
+        self._buffer.clear()
+        self._read_ahead.hold(self._log.tenant, self, 0)
 
     def highest(self) -> tuple[int, Key] | None:
         """Return the highest priority above 0 that has an entry to return, and that entry."""
@@ -162,9 +170,12 @@ class PriorityReader:
         )
         count, after = next(wanted, 1), Position(LedgerId(ledger_id), EntryId(entry_id - 1))
         try:
-            found = await self._log.read(after, count, self._limits.read_ahead_bytes)
+            found = await self._log.read(
+                after, count, self._read_ahead.read_bytes(self._log.tenant)
+            )
             stable = self._log.stable(found)
             self._buffer = {(one.ledger_id, one.entry_id): one for one in stable}
+            self._read_ahead.hold(self._log.tenant, self, memory_bytes(stable))
             if not found or (found[0].ledger_id, found[0].entry_id) != key:
                 self._after[priority] = key  # it was deleted
             elif not stable:

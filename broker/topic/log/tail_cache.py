@@ -5,6 +5,7 @@ bookies.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterable
 
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.runtime.clock import yield_to_loop
@@ -13,6 +14,11 @@ ENTRY_OVERHEAD_BYTES = 300
 """The memory that an entry uses besides its body, so that tiny entries count towards the limit."""
 EVICTED_PER_TURN = 100
 """The max number of entries that are evicted by age in one turn of the event loop."""
+
+
+def memory_bytes(entries: Iterable[StoredEntry]) -> int:
+    """Return the memory that these entries use."""
+    return sum(len(entry.body) + ENTRY_OVERHEAD_BYTES for entry in entries)
 
 
 class TailCache:

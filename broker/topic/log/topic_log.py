@@ -22,6 +22,8 @@ from broker.topic.log.stored_entry import (
     without_body,
 )
 from broker.topic.log.tail_cache import TailCache
+from broker.topic.memory.budget import BrokerMemory
+from broker.topic.memory.share import Account
 from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
 from broker.topic.state.replication_state import Copied
@@ -54,6 +56,7 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from magnetar.topic import TopicName
 from metadata.compaction import CompactedRun
 from metadata.gaps import Gaps
 from metadata.layouts import Marks
@@ -80,9 +83,13 @@ class TopicLog:
     transaction with all its messages `removed`, and mark those that compaction has erased.
     """
 
-    def __init__(self, log: AnyLog, cache: TailCache, clock: Clock) -> None:
+    def __init__(self, log: AnyLog, cache: TailCache, memory: BrokerMemory, clock: Clock) -> None:
         self.managed = log
         self._cache = cache
+        self.memory = memory
+        self.tenant = TopicName.parse(log.record.name).tenant
+        self.writes = Account(memory.writes, self.tenant, log.record.name)
+        """Counts `pending_bytes` in the broker's memory budget."""
         self._clock = clock
         self.epoch = log.owner.epoch
         self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
@@ -171,6 +178,15 @@ class TopicLog:
     def pending_entries(self) -> int:
         return len(self._pending)
 
+    @property
+    def has_memory(self) -> bool:
+        """Whether the broker's memory budget has room for another append."""
+        return self.writes.has_room or not self.managed.persistent
+
+    async def wait_for_memory(self) -> None:
+        """Wait behind the other topics until the memory budget allows one more append."""
+        await self.memory.writes.wait_for_turn(self.tenant, self.managed.record.name)
+
     def unconfirmed(self) -> list[StoredEntry]:
         """Return the entries that are being written. They have no position yet."""
         return [
@@ -236,6 +252,7 @@ class TopicLog:
         size_bytes = len(body)
         self.next_ordinal = first + count
         self.pending_bytes += size_bytes
+        self.writes.set(self.pending_bytes)
         self.appended_bytes += size_bytes
         self.managed.last_append_ms = time_ms if time_ms > now_ms else now_ms
         entry = StoredEntry(-1, -1, first, count, time_ms, body)
@@ -246,6 +263,7 @@ class TopicLog:
         entry, on_stored, mark, header = self._pending.popleft()
         first, size_bytes = entry.first_ordinal, len(entry.body)
         self.pending_bytes -= size_bytes
+        self.writes.set(self.pending_bytes)
         if isinstance(result, MagnetarError):
             on_stored(result)
             return

@@ -17,6 +17,7 @@ from magnetar import request_id
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
 from tenants.policies import TopicPolicies
@@ -78,6 +79,7 @@ class ProducerSession:
     """One open producer. Receipts from the same iteration of the event loop are sent together."""
 
     __slots__ = (
+        "__weakref__",
         "_ended",
         "_flush_scheduled",
         "_held_up",
@@ -89,6 +91,7 @@ class ProducerSession:
         "closed",
         "grant",
         "has_delayed",
+        "has_turn",
         "held",
         "host",
         "is_counted",
@@ -141,6 +144,8 @@ class ProducerSession:
         """
         self.has_delayed = False
         """Whether it has sent a delayed batch. Until then, no batch is `held`."""
+        self.has_turn = False
+        """Whether the next batch has waited for the memory budget, and need not wait again."""
         self.may_send_dead_letters = False
         self.closed = False
         self._held_up = ""
@@ -346,14 +351,21 @@ class ProducerSession:
         """
         if not self.closed:
             self.closed = True
+            free_when_unused(self)
             self._host.producer_closed(self, permanently=permanently)
 
-    def end(self, error: MagnetarError) -> None:
-        """End the session from the broker's side, after sending the completed receipts."""
+    def end(self, error: MagnetarError, *, keeps_access: bool = False) -> None:
+        """End the session from the broker's side, after sending the completed receipts.
+
+        With `keeps_access`, an exclusive producer's access is reserved until it has reconnected.
+        """
         if not self.closed:
             self.flush()
             self.closed = True
+            free_when_unused(self)
             self._host.producer_closed(
-                self, permanently=False, expected=isinstance(error, CredentialsEnded)
+                self,
+                permanently=False,
+                expected=keeps_access or isinstance(error, CredentialsEnded),
             )
             self._ended(error)

@@ -28,6 +28,7 @@ from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.settings import BrokerLimits
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.memory.share import Account
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone
 from broker.topic.publishing.confirmations import Confirmations, Stored
@@ -184,8 +185,8 @@ class Publishing:
         self.duplicates = Duplicates(log, clock)
         self.traffic = TrafficCounter(clock.monotonic_s())
         self._generated_names = 0
-        self._held_bytes = 0
-        """The total size of the batches that are held back until earlier writes finish."""
+        self._held = Account(log.memory.writes, log.tenant, host.name)
+        """Counts the batches that are held back until earlier writes finish."""
         self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
@@ -213,10 +214,13 @@ class Publishing:
     @property
     def pending_bytes(self) -> int:
         """The bytes being written to the log or the schedule, or held back to keep their order."""
-        return self._log.pending_bytes + self._schedule.pending_bytes + self._held_bytes
+        return self._log.pending_bytes + self._schedule.pending_bytes + self._held.size_bytes
 
     def holds(self, session: ProducerSession) -> bool:
         """Return whether reading from this producer's stream must pause."""
+        return self._topic_holds(session) or not (session.has_turn or self._log.has_memory)
+
+    def _topic_holds(self, session: ProducerSession) -> bool:
         is_behind = session.is_strict and bool(session.held)
         return self.congested or is_behind or session in self.throttle.waiting
 
@@ -462,8 +466,8 @@ class Publishing:
     ) -> None:
         """Remove a producer whose stream has ended.
 
-        If `expected` is true, the producer will reconnect with new credentials, so its access is
-        reserved for `exclusive_return_s`.
+        If `expected` is true, the producer was asked to reconnect, so its access is reserved for
+        `exclusive_return_s`.
         """
         self._host.touch()
         self._drop_held(session)
@@ -488,6 +492,7 @@ class Publishing:
         if self._host.closing:
             return
         self.admission.forget_displaced()
+        session.has_turn = False
         header = parse_header(batch)
         receipt = Receipt(header.first_sequence_id, header.count)
         session.expect(receipt, batch)
@@ -582,7 +587,7 @@ class Publishing:
         _, batch, header = arrived
         if session.held or self._waits_for_other_chain(session, header):
             session.held.append(arrived)
-            self._held_bytes += len(batch)
+            self._held.set(self._held.size_bytes + len(batch))
             return
         self._take(session, arrived)
 
@@ -610,12 +615,12 @@ class Publishing:
             _, batch, header = session.held[0]
             if self._waits_for_other_chain(session, header):
                 return
-            self._held_bytes -= len(batch)
+            self._held.set(self._held.size_bytes - len(batch))
             self._take(session, session.held.popleft())
         self._drop_held(session)
 
     def _drop_held(self, session: ProducerSession) -> None:
-        self._held_bytes -= sum(len(batch) for _, batch, _ in session.held)
+        self._held.set(self._held.size_bytes - sum(len(batch) for _, batch, _ in session.held))
         session.held.clear()
 
     def _take(self, session: ProducerSession, arrived: Arrived) -> None:
@@ -772,7 +777,11 @@ class Publishing:
     async def until_released(self, session: ProducerSession) -> None:
         """Wait until the producer may send again, or until the topic closes."""
         while self.holds(session) and not self._host.closing:
-            await self._waiters.wait()
+            if self._topic_holds(session):
+                await self._waiters.wait()
+            else:
+                await self._log.wait_for_memory()
+                session.has_turn = True
 
     def _hold_up(self, reason: str) -> None:
         for session in self.producers.values():

@@ -26,7 +26,7 @@ class ByteBudget:
     """
 
     def __init__(self, limit_bytes: int) -> None:
-        self._limit_bytes = limit_bytes
+        self.max_bytes = limit_bytes
         self.taken_bytes = 0
         self._by_tenant: dict[str, int] = {}
         self._by_topic: dict[tuple[str, str], int] = {}
@@ -35,9 +35,22 @@ class ByteBudget:
         """Each tenant's topics with claims that may fit. Others wait for their own next release."""
 
     @property
+    def limit_bytes(self) -> int:
+        """The limit that applies now."""
+        return self.max_bytes
+
+    @property
+    def has_waiters(self) -> bool:
+        return bool(self._waiting)
+
+    @property
     def waiting(self) -> int:
         """Number of tasks that are waiting in `claim`."""
         return sum(map(len, self._waiting.values()))
+
+    def of_tenant(self, tenant: str) -> int:
+        """Return the bytes that a tenant holds."""
+        return self._by_tenant.get(tenant, 0)
 
     def of_topic(self, tenant: str, topic: str) -> int:
         """Return the bytes that a topic holds."""
@@ -45,7 +58,7 @@ class ByteBudget:
 
     def is_low(self, size_bytes: int = 0) -> bool:
         """Return whether so little is taken that every tenant and topic has room."""
-        return (self.taken_bytes + size_bytes) * TOPIC_SHARE <= self._limit_bytes
+        return (self.taken_bytes + size_bytes) * TOPIC_SHARE <= self.limit_bytes
 
     def has_room(self, tenant: str, topics: Iterable[str] = (), size_bytes: int = 0) -> bool:
         """Return whether a tenant, and each of these topics of it, may take `size_bytes` more.
@@ -66,8 +79,9 @@ class ByteBudget:
         """Return by how much a tenant would be within its share with `size_bytes` more."""
         held = self._by_tenant.get(tenant, 0) + size_bytes
         others = self.taken_bytes + size_bytes - held
-        free = self._limit_bytes - held - others
-        return free - min(held, others + self._limit_bytes // TOPIC_SHARE)
+        limit_bytes = self.limit_bytes
+        free = limit_bytes - held - others
+        return free - min(held, others + limit_bytes // TOPIC_SHARE)
 
     def take(self, tenant: str, topics: Iterable[str], size_bytes: int) -> None:
         """Count bytes once for the tenant and for each topic, even if there is no room."""
@@ -84,7 +98,8 @@ class ByteBudget:
     def release(self, tenant: str, topics: Collection[str], size_bytes: int) -> None:
         """Undo `take`, for the topics that were not released yet."""
         self.take(tenant, topics, -size_bytes)
-        self._grant(tenant, topics)
+        if self._waiting:
+            self._grant(tenant, topics)
 
     @contextmanager
     def holding(self, tenant: str, size_bytes: int) -> Iterator[None]:

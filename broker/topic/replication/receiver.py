@@ -33,6 +33,7 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.options import received_bytes
 from metadata.levels import entry_formats
 from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
@@ -169,6 +170,16 @@ class Receiver:
             and not schedule.congested
         )
 
+    async def _wait_for_memory(self, frame: pb.ReplicateRequest) -> None:
+        log = self._topic.log
+        if not log.memory.waiting.has_room(log.tenant):
+            raise ConnectionFailed(
+                "replication link closed: the receiving broker has used up its memory_budget_bytes;"
+                " the messages will be sent again"
+            )
+        with log.memory.waiting.holding(log.tenant, received_bytes(frame.ByteSize())):
+            await log.wait_for_memory()
+
     async def _read(
         self,
         sender: str,
@@ -182,6 +193,8 @@ class Receiver:
             peer_of(self._replica.site.peers.record, sender)
             await schemas.renumber(frame)
             await self._until(self._has_capacity)
+            if frame.copies and not self._topic.log.has_memory:
+                await self._wait_for_memory(frame)
             self._topic.refuse_if_closing()
             # A frame can be read after a policy change, before `follow` has ended the link.
             if not (inbound.is_listed and self._replica.lists(sender)):

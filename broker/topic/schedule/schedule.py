@@ -20,6 +20,7 @@ from broker.api.half_messages import is_held
 from broker.settings import BrokerLimits
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.memory.share import Account
 from broker.topic.schedule.compaction import Compactor
 from broker.topic.schedule.core import NOTHING, Known, ScheduleCore, Taken
 from broker.topic.schedule.half_messages import HalfMessages
@@ -119,6 +120,7 @@ class Schedule:
         self._host = host
         self._log = log
         self._store = log.managed.schedule
+        self._writes = Account(log.memory.writes, log.tenant, log.managed.record.name)
         self._positions = positions
         self._limits = limits
         self._clock = clock
@@ -358,6 +360,7 @@ class Schedule:
         on_failed: Callable[[MagnetarError], None] = lambda _error: None,
     ) -> None:
         def done(result: Position | LedgerError) -> None:
+            self._writes.set(self._writes.size_bytes - len(body))
             if isinstance(result, LedgerError):
                 on_failed(result)
                 if not isinstance(result, LedgerClosed):
@@ -374,6 +377,7 @@ class Schedule:
             self._something_stored.wake()
             self.fire()
 
+        self._writes.set(self._writes.size_bytes + len(body))
         self._store.append(body, done)
 
     # --- administration

@@ -51,6 +51,7 @@ class Substream:
         "_done_callbacks",
         "_handler",
         "_headers",
+        "_is_dropping",
         "_last_frame",
         "_multiplexer",
         "_read_bytes",
@@ -59,6 +60,7 @@ class Substream:
         "_received",
         "_send_window",
         "ended",
+        "keep",
         "stream_id",
     )
 
@@ -69,6 +71,13 @@ class Substream:
         self._received: deque[bytes] = deque()
         self._reader: asyncio.Future[None] | None = None
         self._handler: Callable[[bytes], bool] | None = None
+        self.keep: Callable[[int], bool] | None = None
+        """Called with the size of each payload that has to wait for the reader.
+
+        If it returns False, that payload and all later ones are dropped. The reader then sees the
+        end of the stream, but the peer only runs out of window.
+        """
+        self._is_dropping = False
         self._send_window = self._receive_window = WINDOW_BYTES
         self._last_frame = 0
         """The number of the frame that has this stream's latest payload."""
@@ -118,7 +127,7 @@ class Substream:
 
     async def __anext__(self) -> bytes:
         while not self._received:
-            if self.ended:
+            if self.ended or self._is_dropping:
                 raise StopAsyncIteration
             self._reader = reader = self._multiplexer.create_future()
             await reader
@@ -136,7 +145,7 @@ class Substream:
 
     def _count_as_read(self, payload: bytes) -> None:
         self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
-        if self._read_bytes >= WINDOW_UPDATE_BYTES and not self.ended:
+        if self._read_bytes >= WINDOW_UPDATE_BYTES and not (self.ended or self._is_dropping):
             updates = self._multiplexer.next_frame().window_updates
             updates[self.stream_id] += self._read_bytes
             self._receive_window += self._read_bytes
@@ -182,7 +191,10 @@ class Substream:
                 if not reader.done():
                     reader.set_exception(error)
                 return
-        self._received.append(payload)
+        if self.keep is not None and not self.keep(len(payload)):
+            self._is_dropping = True
+        if not self._is_dropping:
+            self._received.append(payload)
         if self._headers is None:
             self.receive_headers({})
         self._wake_reader()
@@ -199,6 +211,7 @@ class Substream:
     def end(self) -> None:
         """End the stream without notifying the peer. Unread payloads can still be read."""
         self.ended, self._handler = True, None
+        self.keep = None
         self._multiplexer.remove(self)
         self._wake_reader()
         self._changes.wake()

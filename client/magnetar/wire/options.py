@@ -21,13 +21,17 @@ that. A very short value would close busy connections, because a ping waits behi
 already queued.
 """
 
+LOOKAHEAD_BYTES: Final = 4 << 20
+"""How much gRPC receives for a call that is not being read."""
+_UNREAD_FRAMES: Final = 16
+
 ChannelOptions = tuple[tuple[str, int | str], ...]
 
 _COMMON: Final[ChannelOptions] = (
     ("grpc.max_receive_message_length", MAX_FRAME_BYTES),
     ("grpc.max_send_message_length", MAX_FRAME_BYTES),
     ("grpc.http2.max_frame_size", 1 << 20),
-    ("grpc.http2.lookahead_bytes", 4 << 20),
+    ("grpc.http2.lookahead_bytes", LOOKAHEAD_BYTES),
     ("grpc.http2.max_pings_without_data", 0),
     # Ping without active calls too, because firewalls drop idle connections.
     ("grpc.keepalive_permit_without_calls", 1),
@@ -45,6 +49,11 @@ CLIENT_OPTIONS: Final[ChannelOptions] = (
     # `http_proxy` is meant for the web. Connections inside a cluster would fail or hang there.
     ("grpc.enable_http_proxy", 0),
 )
+
+
+def received_bytes(frame_bytes: int) -> int:
+    """Estimate what a call holds while a frame of this size waits. gRPC does not report it."""
+    return frame_bytes + min(_UNREAD_FRAMES * frame_bytes, LOOKAHEAD_BYTES)
 
 
 def through_proxy(proxy: str) -> ChannelOptions:

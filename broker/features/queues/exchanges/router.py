@@ -49,7 +49,7 @@ _refusals = LogThrottle()
 class Router:
     """Keeps this broker's links to coordinators and queues, and publishes through them."""
 
-    def __init__(self, context: LinkContext, locator: QueueLocator) -> None:
+    def __init__(self, context: LinkContext, locator: QueueLocator, pending: ByteBudget) -> None:
         self._context = context
         self._locator = locator
         self._followers: dict[str, Follower] = {}
@@ -58,7 +58,7 @@ class Router:
         self._dead_lettering: set[asyncio.Task[None]] = set()
         self.counters = RoutingCounters()
         self.unroutable = UnroutableLog()
-        self._pending = ByteBudget(context.limits.pending_bytes)
+        self._pending = pending
         """Counts the messages that wait for their queues, once per message."""
 
     def close(self) -> None:

@@ -1,0 +1,100 @@
+"""Divides a broker's `memory_budget_bytes` between the uses of memory.
+
+Each use is guaranteed a small part, and may take more while the others leave it free. A message
+passes through several uses, so the guarantees keep an earlier one from blocking a later one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from broker.settings import BrokerSettings
+from broker.topic.memory.read_ahead import ReadAhead
+from broker.topic.memory.share import MemoryShare
+from broker.topic.rates.byte_budget import TOPIC_SHARE
+
+DEFAULT_BUDGET_BYTES: Final = 512 << 20
+SOCKET_READ_AHEAD_BYTES: Final = 1 << 20
+MIN_SOCKET_READ_AHEAD_BYTES: Final = 64 << 10
+
+
+class BrokerMemory:
+    """The shares of one broker. A limit that an operator has set is guaranteed in full."""
+
+    def __init__(self, settings: BrokerSettings) -> None:
+        limits = settings.limits
+        self.budget_bytes = budget = limits.memory_budget_bytes or DEFAULT_BUDGET_BYTES
+        self._explicit_keys = settings.explicit_keys
+        self._shares: dict[str, MemoryShare] = {}
+        self._counted: dict[str, Callable[[], int]] = {}
+
+        self.tail_cache_bytes = limits.tail_cache_bytes
+        if "tail_cache_bytes" not in self._explicit_keys:
+            self.tail_cache_bytes = min(limits.tail_cache_bytes, budget // 8)
+
+        max_write_bytes = budget // 4
+        if "pending_publish_bytes" in self._explicit_keys:
+            max_write_bytes = max(max_write_bytes, TOPIC_SHARE * limits.pending_publish_bytes)
+        min_write_bytes = max_write_bytes if max_write_bytes > budget // 4 else budget // 16
+        self.writes = self._share("writes", min_bytes=min_write_bytes, max_bytes=max_write_bytes)
+        """The batches of all ports that are being written to bookies."""
+        self.waiting = self._share("waiting_batches", min_bytes=budget // 32, max_bytes=budget // 4)
+        """The batches of the SDK, of Pulsar's clients and of peers that wait for their topics."""
+        self.kafka = self._share("kafka_requests", min_bytes=budget // 64, max_bytes=budget // 8)
+        self.mqtt = self._share("mqtt_requests", min_bytes=budget // 64, max_bytes=budget // 8)
+        self.deliveries = self._share("deliveries", min_bytes=budget // 32, max_bytes=budget // 8)
+        """The deliveries that clients' connections have not taken yet."""
+        reads = self._share("read_ahead", min_bytes=budget // 16, max_bytes=budget // 4)
+        self.read_ahead = ReadAhead(reads, limits.read_ahead_bytes)
+
+        gateway_bytes = settings.gateway.pending_bytes
+        self.http_bodies = self._limited("http_bodies", "gateway.pending_bytes", gateway_bytes)
+        self.gateway = self._limited("gateway", "gateway.pending_bytes", gateway_bytes)
+        self.exchanges = self._limited(
+            "exchanges", "exchanges.pending_bytes", settings.exchanges.pending_bytes
+        )
+        self.forwarding = self._limited("forwarding", "forwarding_bytes", limits.forwarding_bytes)
+
+    def count(self, use: str, used_bytes: Callable[[], int]) -> None:
+        """Add a use that enforces a limit of its own. The shares get only what it leaves."""
+        self._counted[use] = used_bytes
+
+    def used_bytes(self) -> dict[str, int]:
+        """Return what each use holds."""
+        used = {use: share.taken_bytes for use, share in self._shares.items()}
+        return used | {use: used_bytes() for use, used_bytes in self._counted.items()}
+
+    @property
+    def waiting_producers(self) -> int:
+        """The number of producers and connections that wait for their turn in a share."""
+        return sum(share.waiting for share in self._shares.values())
+
+    @property
+    def socket_read_ahead_bytes(self) -> int:
+        """How much a connection may receive beyond the request that is being handled."""
+        if self.writes.has_waiters or self.kafka.has_waiters or self.exchanges.has_waiters:
+            return MIN_SOCKET_READ_AHEAD_BYTES
+        return SOCKET_READ_AHEAD_BYTES
+
+    def _limited(self, use: str, key: str, limit_bytes: int) -> MemoryShare:
+        """Add a share whose limit is the setting `key`."""
+        if key in self._explicit_keys:
+            return self._share(use, min_bytes=limit_bytes, max_bytes=limit_bytes)
+        max_bytes = min(limit_bytes, self.budget_bytes // 2)
+        return self._share(use, min_bytes=self.budget_bytes // 64, max_bytes=max_bytes)
+
+    def _share(self, use: str, *, min_bytes: int, max_bytes: int) -> MemoryShare:
+        share = MemoryShare(min_bytes=min_bytes, max_bytes=max_bytes, free_bytes=self._free_bytes)
+        self._shares[use] = share
+        return share
+
+    def _free_bytes(self) -> int:
+        free_bytes = self.budget_bytes
+        # A large explicit limit must not shrink the other shares while it is unused.
+        max_reserved_bytes = self.budget_bytes // 16
+        for share in self._shares.values():
+            free_bytes -= max(share.taken_bytes, min(share.min_bytes, max_reserved_bytes))
+        for used_bytes in self._counted.values():
+            free_bytes -= used_bytes()
+        return free_bytes

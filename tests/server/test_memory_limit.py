@@ -1,0 +1,33 @@
+"""The default memory budget follows the limit of the process's control groups."""
+
+import pytest
+
+from server.memory_limit import default_memory_budget
+
+GIB = 1 << 30
+V1 = "memory/memory.limit_in_bytes"
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "budget_mib"),
+    [
+        (None, {}, 512),
+        ("0::/", {"memory.max": "max"}, 512),
+        ("0::/", {"memory.max": GIB, "memory.high": "max"}, 256),
+        ("0::/", {"memory.max": 8 * GIB, "memory.high": 4 * GIB}, 1_024),
+        ("0::/a.slice/b:c", {"a.slice/memory.max": GIB, "a.slice/b:c/memory.max": 2 * GIB}, 256),
+        ("0::/", {"memory.max": 1 << 20}, 32),
+        ("5:cpu:/\n4:memory:/", {V1: 9223372036854771712}, 512),
+        ("4:cpu,memory:/docker/path-on-the-host\n0::/", {V1: GIB}, 256),
+        ("0::/", {"memory.max": ""}, 512),
+    ],
+)
+def test_the_budget_is_a_quarter_of_the_lowest_limit(tmp_path, groups, files, budget_mib):
+    contents = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    if groups is not None:
+        contents["proc/self/cgroup"] = groups
+    for name, content in contents.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{content}\n")
+
+    assert default_memory_budget(tmp_path) == budget_mib << 20
