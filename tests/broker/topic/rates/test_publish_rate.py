@@ -10,6 +10,7 @@ import pytest
 
 from broker.api.requests import SYSTEM
 from broker.protocols.rpc.producer_stream import ProducerStream
+from broker.protocols.rpc.waiting_frames import Reservations
 from magnetar import Client
 from magnetar.entry import encode_batch
 from magnetar.errors import OperationTimeout
@@ -83,7 +84,9 @@ async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
             yield pb.ProduceRequest(batches=[batch]).SerializeToString() + field_15
         await asyncio.Event().wait()
 
-    stream = ProducerStream(limited.node.broker, SYSTEM, SimpleNamespace(write=asyncio.Queue().put))
+    stream = ProducerStream(
+        limited.node.broker, SYSTEM, SimpleNamespace(write=asyncio.Queue().put), Reservations()
+    )
     serving = asyncio.ensure_future(
         stream.run(pb.OpenProducer(topic=TOPIC, producer_name="p"), frames())
     )
