@@ -63,6 +63,8 @@ CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it closes the ledger without them."""
 MAX_GROUPS_IN_FLIGHT: Final = 2
 """With this many in flight, further entries wait for a confirmation or until they fill a group."""
+BUSY_ADDS: Final = 8
+"""After the cluster has gained bookies, a ledger that takes this many more adds is rolled over."""
 
 
 class ChainState(Enum):
@@ -178,6 +180,10 @@ class LedgerChain:
         self._close_deadline_s = 0.0
         self._snapshot: _Snapshot | None = None
         self._opened_s = 0.0
+        self._placed_among = 0
+        """The number of writable bookies when the open ledger was created."""
+        self._adds_since_growth: int | None = None
+        """None unless more bookies than that are writable."""
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._waiting_for: str | None = None
@@ -265,6 +271,10 @@ class LedgerChain:
         has_room = min(self._room_in(writer, self._opened_s)) > 0
         if writer.is_striped and self._needs_other_stripes(writer, group):
             has_room = False
+        if self._adds_since_growth is not None:
+            self._adds_since_growth += 1
+            if self._adds_since_growth >= BUSY_ADDS and self._ledgers.claim_spread():
+                has_room = False
         if has_room or not self._ledgers.metadata_available:
             return True
         self._roll_wanted = True
@@ -417,9 +427,16 @@ class LedgerChain:
         writer = self.writer
         if writer is None or self.state is not ChainState.WRITING:
             return
+        self._note_growth(writer)
         if self._can_use_more_bookies(writer):
             self._roll_wanted = True
             self._kick()
+
+    def _note_growth(self, writer: LedgerWriterHandle) -> None:
+        if self._ledgers.writable_bookies <= max(self._placed_among, writer.metadata.ensemble_size):
+            self._adds_since_growth = None
+        elif self._adds_since_growth is None:
+            self._adds_since_growth = 0
 
     def _can_use_more_bookies(self, writer: LedgerWriterHandle) -> bool:
         """Return whether the ledger has too few bookies, and the next one would get more."""
@@ -571,6 +588,8 @@ class LedgerChain:
         writer.on_stuck = self._writer_stuck
         # Both can have changed while the ledger was being created and listed.
         self._roll_wanted |= writer.metadata.close_requested or self._can_use_more_bookies(writer)
+        self._adds_since_growth = None
+        self._note_growth(writer)
         self._move(ChainState.WRITING)
         if writer.error is not None:
             # Repair recovered the ledger before `on_stopped` was set.
@@ -602,6 +621,7 @@ class LedgerChain:
         while self.error is None and not self._close_timed_out:
             self._wake.clear()
             reserved, self.reserved_id = self.reserved_id, None
+            self._placed_among = self._ledgers.writable_bookies
             try:
                 writer = await self._ledgers.create(
                     self._quorums(), self._properties, reserved, self.stripes.stripe_entries

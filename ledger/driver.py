@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from copy import copy
 from dataclasses import replace
 from typing import Final
 
@@ -59,6 +60,8 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 DELETIONS_AT_ONCE: Final = 32
 """Concurrent deletions share their reads of the backup's lock and of the restorations."""
+SPREAD_INTERVAL_S: Final = 0.05
+"""The minimum time between two rollovers of a process that only serve to use new bookies."""
 
 __all__ = ["LedgerLimits", "LedgerStore", "LedgerWriterHandle", "ReadHandle"]
 
@@ -158,6 +161,10 @@ class LedgerStore:
         self._client = client
         self._random = random
         self._placement = Placement(random)
+        # Topics create both kinds of ledger in turns. With one round-robin order, all ledgers of
+        # messages would begin at every second bookie.
+        self._state_placement = copy(self._placement)
+        self._next_spread_s = clock.monotonic_s()
         self._health = BookieHealth(bookies, clock, self.limits)
         self._records = LedgerRecords(ledgers, clock, self.limits)
         self.range_reader = RangeReader(client, clock, self.limits)
@@ -248,17 +255,21 @@ class LedgerStore:
         Raises the same errors as `create`.
         """
         connection = self.fresh_ids.connection
-        return ReservedId((await self._planned(quorums, ())).ledger_id, connection)
+        planned = await self._planned(quorums, (), takes_turn=False)
+        return ReservedId(planned.ledger_id, connection)
 
     async def _planned(
         self,
         quorums: Quorums,
         properties: tuple[tuple[str, str], ...],
         ledger_id: LedgerId | None = None,
+        *,
+        takes_turn: bool = True,
     ) -> LedgerMetadata:
         """Choose an ensemble and return the metadata for a new ledger.
 
-        A new id is allocated if `ledger_id` is None.
+        A new id is allocated if `ledger_id` is None. Without `takes_turn`, the round-robin order
+        of the bookies does not advance.
         """
         state = properties == STATE_PROPERTIES
         writable = self._health.writable(state=state)
@@ -269,9 +280,12 @@ class LedgerStore:
                 raise NotEnoughBookies(f"{error}; {why}") from None
             raise
         usable = self._health.usable(state=state)
-        chosen = self._placement.extend((), usable, fitted.ensemble_size)
+        placement = self._state_placement if state else self._placement
+        if not takes_turn:
+            placement = copy(placement)
+        chosen = placement.extend((), usable, fitted.ensemble_size)
         if len(chosen) < fitted.ensemble_size:
-            chosen += self._placement.extend(chosen, writable, fitted.ensemble_size - len(chosen))
+            chosen += placement.extend(chosen, writable, fitted.ensemble_size - len(chosen))
         ensemble = tuple(one.bookie_id for one in chosen)
         if ledger_id is None:
             ledger_id = await self.fresh_ids.allocate(ensemble, fitted.ack_quorum)
@@ -479,6 +493,14 @@ class LedgerStore:
         Return a function that removes the callback.
         """
         return self.bookies.on_change(callback)
+
+    def claim_spread(self) -> bool:
+        """Return whether the caller may roll a ledger over now in order to use new bookies."""
+        now_s = self.clock.monotonic_s()
+        if now_s < self._next_spread_s:
+            return False
+        self._next_spread_s = now_s + SPREAD_INTERVAL_S
+        return True
 
     @property
     def metadata_available(self) -> bool:
