@@ -7,21 +7,29 @@ No other work waits for the leader.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Sequence
 from typing import Final
 
-from broker.cluster.balance.decision import History, decide
+from broker.cluster.balance.decision import History, Move, decide
 from broker.cluster.balance.peer import Connect, loads_of
 from broker.cluster.ownership.placement import Placement
 from broker.settings import BalanceLimits
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
-from metadata.brokers import BrokerDirectory, hand_off_targets, leader_of
+from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets, leader_of
 
 MEASURED_TOPICS_PER_S: Final = 5_000
 """The maximum number of topics per second whose load a broker has to measure.
 
 To stay below this rate, the leader asks for load reports less often when there are many topics.
+"""
+HEAD_START_S: Final = 0.25
+"""How long a move runs before the next one starts beside it.
+
+Producers pause least if moves do not compete. But on an overloaded broker a move takes seconds,
+because each of its steps waits behind the traffic.
 """
 
 _log = logging.getLogger(__name__)
@@ -75,11 +83,26 @@ class Leader:
         moves, self._history = decide(
             loads, allowed, self._history, self._clock.monotonic_s(), self._limits
         )
-        by_id = {str(one.broker_id): one for one in brokers}
-        for move in moves:
-            if hand_off_targets(self._directory.all()) != brokers:
-                return  # the set of brokers has changed since the plan was made
+        await self._make_moves(moves, brokers)
+
+    async def _make_moves(
+        self, moves: Sequence[Move], brokers: Sequence[BrokerRegistration]
+    ) -> None:
+        by_id = {str(broker.broker_id): broker for broker in brokers}
+        permits = asyncio.Semaphore(self._limits.max_concurrent_moves)
+
+        async def make(move: Move) -> None:
             try:
                 await self._connect(by_id[move.source]).hand_off(move.topic, move.target)
             except MagnetarError as error:
                 _log.info("%s was not moved from %s to %s: %s", *move, error)
+            finally:
+                permits.release()
+
+        async with asyncio.TaskGroup() as group:
+            for move in moves:
+                await permits.acquire()
+                if hand_off_targets(self._directory.all()) != brokers:
+                    return  # the set of brokers has changed since the plan was made
+                task = group.create_task(make(move), name=f"move of {move.topic}")
+                await asyncio.wait([task], timeout=HEAD_START_S)

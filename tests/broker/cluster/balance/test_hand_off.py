@@ -218,6 +218,33 @@ async def test_only_the_leader_moves_and_only_topics_that_rested_and_lose_nothin
         assert [one.name.rpartition("/")[2] for one in busy.broker.registry.all()] == ["volatile"]
 
 
+async def test_slow_moves_overlap_up_to_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("broker.cluster.balance.leader.HEAD_START_S", 0)
+    async with world() as made:
+        leader, busy = await pair(
+            made, min_load=0, trigger_delay_s=0, cooldown_s=0, max_concurrent_moves=2
+        )
+        for number in range(8):
+            await (await Publisher.open(busy, topic=f"orders-{number}")).publish(b"x")
+        started = []
+        finish = asyncio.Event()
+
+        async def slow_hand_off(topic: str, _target_id: str) -> None:
+            started.append(topic)
+            await finish.wait()
+
+        monkeypatch.setattr(busy.broker.balancer, "hand_off", slow_hand_off)
+
+        balancing = asyncio.create_task(leader.broker.balancer.leader.balance())
+        await until(lambda: len(started) > 1)
+        await settle()
+        at_once = len(started)
+        finish.set()
+        await balancing
+
+        assert at_once == 2 < len(started)
+
+
 async def test_the_leader_lets_no_waiting_producer_overtake_shared_ones() -> None:
     async with world() as made:
         node, _ = await pair(made, cooldown_s=0)
