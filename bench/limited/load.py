@@ -48,7 +48,7 @@ async def connected(cluster: LimitedCluster) -> AsyncIterator[Client]:
         yield client
     finally:
         with suppress(MagnetarError, TimeoutError):
-            await asyncio.wait_for(client.close(), CLOSE_LIMIT_S)
+            await asyncio.wait_for(client.close(), TICK_S if cluster.ended() else CLOSE_LIMIT_S)
 
 
 @asynccontextmanager
