@@ -121,6 +121,8 @@ class Config:
     acknowledge_share: float = 0.8
     log_file_bytes: int = 1 << 20
     bookie_cache_bytes: int = 1 << 20
+    has_racks: bool = False
+    """Whether the first bookie is in one rack, and all others in a second."""
     garbage_interval_s: float = 300.0
     checkpoint_entries: int = 2_000
     permits: int = 100
@@ -228,6 +230,7 @@ def _draw_repair(config: Config) -> None:
     chance = random.Random(f"{config.seed}/repair")
     if chance.random() >= REPAIR_SHARE:
         return
+    config.has_racks = random.Random(f"{config.seed}/racks").random() < 0.4
     config.repair = RepairLimits(
         lost_after_s=chance.choice((0.1, 0.5)),
         check_interval_s=0.2,

@@ -897,6 +897,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "rack_move_without_copying",
+        "R18: the record names a bookie of another rack that lacks the entries",
+        ("ledger/repair/repairer.py", "            await self._copy(metadata, move)\n", ""),
+        workload="log",
+    ),
+    _mutant(
         "repair_passes_over_unreadable_entries",
         "R18: a copy counts as complete although no bookie served some of its entries",
         ("ledger/repair/copying.py", "        if unreadable is not None:\n", "        if False:\n"),

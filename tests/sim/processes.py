@@ -172,9 +172,11 @@ class BookieProcess(Process):
             space_check_interval_s=0.5,
             cache_bytes=world.config.bookie_cache_bytes,
         )
+        rack = "first" if self is world.bookies[0] else "second"
         settings = BookieSettings(
             BookieId(self.name),
             Address(self.name, BOOKIE_PORT),
+            rack=rack if world.config.has_racks else "",
             limits=limits,
             gc_interval_s=world.config.garbage_interval_s,
             mark_interval_s=0.1,
