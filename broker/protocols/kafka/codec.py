@@ -11,8 +11,8 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
-from itertools import groupby
-from operator import attrgetter
+from itertools import groupby, starmap
+from operator import attrgetter, itemgetter
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
@@ -120,16 +120,27 @@ class EncodedItems(list[Message]):
         self._flexible = flexible
         self.parts: Parts = []
 
-    def add(self, item: Message) -> None:
-        parts: Parts = []
-        encode(item, self._version, self._flexible, parts)
-        self.parts.append(b"".join(parts))
+    def add(self, item: Message, encoded: bytes = b"") -> bytes:
+        """Add an item, and return its bytes, which a later call can pass as `encoded`."""
+        if not encoded:
+            parts: Parts = []
+            encode(item, self._version, self._flexible, parts)
+            encoded = b"".join(parts)
+        self.parts.append(encoded)
+        self.append(item)
+        return encoded
+
+    def add_uncopied(self, item: Message) -> None:
+        """Add an item that has large fields."""
+        encode(item, self._version, self._flexible, self.parts)
         self.append(item)
 
 
 class _Codec(NamedTuple):
     read: Callable[[Reader], Any]
     write: Callable[[Any, Parts], None]
+    read_many: Callable[[Reader, int], list[Any] | None] | None = None
+    """Reads this many items at once, or returns None if they must be read one by one."""
 
 
 def decode(kind: type[Message], version: int, flexible: bool, reader: Reader) -> Message:
@@ -218,12 +229,15 @@ def _bytes(flexible: bool, is_records: bool) -> _Codec:
 
 
 def _array(item: _Codec, flexible: bool, is_nullable: bool) -> _Codec:
-    (read_length, length), (read_item, write_item) = _length(flexible, _INT32), item
+    (read_length, length), (read_item, write_item, read_many) = _length(flexible, _INT32), item
 
     def read(data: Reader) -> Sequence[Any] | None:
         if (count := read_length(data)) < 0:
             return None if is_nullable else ()
-        return [read_item(data) for _ in data.items(count)]
+        items = data.items(count)
+        if read_many is not None and count > 1 and (values := read_many(data, count)):
+            return values
+        return [read_item(data) for _ in items]
 
     def write(values: Sequence[Any] | None, out: Parts) -> None:
         out.append(length(-1 if values is None else len(values)))
@@ -263,19 +277,46 @@ def _structure(kind: Any, version: int, flexible: bool) -> _Codec:
         if flexible:
             out.append(b"\0")
 
-    return _Codec(read, write)
+    return _Codec(read, write, _fixed_structures(kind, version, flexible))
+
+
+def _fixed_structures(
+    kind: Any, version: int, flexible: bool
+) -> Callable[[Reader, int], list[Any] | None] | None:
+    """Return `read_many` for a structure whose fields all have a fixed size, and otherwise None."""
+    hints = get_type_hints(kind, include_extras=True)
+    present = [field for field in fields(kind) if _is_present(hints[field.name], version)]
+    formats = [_fixed(hints[field.name]) for field in present]
+    if len(formats) < 2 or not all(formats):
+        return None
+    layout = struct.Struct(">" + "".join(formats) + "x" * flexible)
+    absent = [field for field in fields(kind) if field not in present]
+    defaults = tuple(field.default for field in absent)
+    in_order = itemgetter(*map([*present, *absent].index, fields(kind)))
+
+    def read_many(data: Reader, count: int) -> list[Any] | None:
+        span = data.skip(count * layout.size)
+        content = data.data[span]
+        if flexible and any(content[layout.size - 1 :: layout.size]):  # it has tagged fields
+            data.at = span.start
+            return None
+        rows = layout.iter_unpack(content)
+        return [*starmap(kind, [in_order(row + defaults) for row in rows] if absent else rows)]
+
+    return read_many
+
+
+def _is_present(kind: Any, version: int) -> bool:
+    ranges = (mark for mark in _marks(kind) if isinstance(mark, Versions))
+    return all(versions.first <= version <= versions.last for versions in ranges)
 
 
 def _steps(kind: Any, version: int, flexible: bool) -> Iterator[_Codec]:
     """Yield the steps of a structure. Each reads a tuple of values, and writes from the message."""
     hints = get_type_hints(kind, include_extras=True)
-
-    def is_present(name: str) -> bool:
-        ranges = (one for one in _marks(hints[name]) if isinstance(one, Versions))
-        return all(one.first <= version <= one.last for one in ranges)
-
     for (present, fixed), run in groupby(
-        fields(kind), lambda one: (is_present(one.name), bool(_fixed(hints[one.name])))
+        fields(kind),
+        lambda one: (_is_present(hints[one.name], version), bool(_fixed(hints[one.name]))),
     ):
         defaults = {one.name: one.default for one in run}
         if not present:
@@ -302,5 +343,5 @@ def _fixed_run(names: Sequence[str], formats: str) -> _Codec:
 
 
 def _field(name: str, codec: _Codec) -> _Codec:
-    (read, write), get = codec, attrgetter(name)
+    (read, write, _), get = codec, attrgetter(name)
     return _Codec(lambda data: (read(data),), lambda message, out: write(get(message), out))

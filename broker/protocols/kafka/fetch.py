@@ -8,11 +8,13 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
+from weakref import WeakValueDictionary
 
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
 from broker.protocols.kafka import configs
 from broker.protocols.kafka.client import Client, concurrently
+from broker.protocols.kafka.codec import EncodedItems
 from broker.protocols.kafka.errors import FAILURES, READING, Code, code_of
 from broker.protocols.kafka.messages.records import (
     DeleteRecordsRequest,
@@ -31,6 +33,8 @@ from broker.protocols.kafka.messages.records import (
 )
 from broker.protocols.kafka.outbound import batch_of, marker_at
 from broker.topic.fetching.fetcher import Fetcher
+from broker.topic.memory.read_ahead import MIN_READ_BYTES
+from broker.topic.memory.share import Account
 from ledger.offload.waiting import ColdReads, StillLoading, limited_wait
 from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
@@ -42,6 +46,8 @@ COLD_WAIT_S: Final = 0.5
 """The minimum wait for offloaded records if there are no others, as `remote.fetch.max.wait.ms`."""
 MAX_READ_BYTES: Final = 4 << 20
 """The most that one partition gets in a response, beyond its first batch."""
+IDLE_READS_KEPT_S: Final = 5.0
+"""How long after a fetch its idle partitions are remembered. They keep closed topics in memory."""
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LAST_TIERED, FIRST_PENDING_UPLOAD = range(
     -1, -7, -1
 )
@@ -55,30 +61,43 @@ _FIRST_VERSIONS: Final = {
 }
 """The version of ListOffsets that introduced each special timestamp."""
 READ_COMMITTED: Final = 1
+_UNOPENED: Final = FetchedPartition()
 
 Key = tuple[str, int]
 
 
 class Read:
-    """The progress of one partition in a fetch."""
+    """The progress of one partition in a fetch.
 
-    __slots__ = ("fetcher", "key", "left_bytes", "offset", "parts", "ready", "result")
+    A read that has found nothing is *idle*. If the next fetch asks for the same, it takes the read
+    over with its encoded result, and reads the partition only if that has changed.
+    """
 
-    def __init__(
-        self,
-        topic: str,
-        fetcher: Fetcher,
-        wanted: FetchPartition,
-        result: FetchedPartition,
-        ready: Ready,
-    ) -> None:
+    __slots__ = (
+        "encoded",
+        "fetcher",
+        "idle_state",
+        "key",
+        "left_bytes",
+        "max_bytes",
+        "offset",
+        "parts",
+        "ready",
+        "result",
+    )
+
+    def __init__(self, topic: str, fetcher: Fetcher, wanted: FetchPartition, ready: Ready) -> None:
         self.key = topic, wanted.index
         self.fetcher = fetcher
         self.offset = wanted.offset
         self.left_bytes = min(max(wanted.max_bytes, 1), MAX_READ_BYTES)
-        self.result = result
+        self.max_bytes = wanted.max_bytes
+        self.result = FetchedPartition(wanted.index)
         self.ready = ready
         self.parts: list[bytes | memoryview] = []
+        self.idle_state: object = None
+        """The `Fetcher.state` in which there was nothing to read, or None."""
+        self.encoded = b""
 
     def note_ends(self) -> None:
         """Put the partition's high watermark and last stable offset into the result."""
@@ -99,6 +118,10 @@ class Ready:
         self.event = asyncio.Event()
 
 
+Plan = list[tuple[str, list[Read | FetchedPartition]]]
+"""The topics of a fetch, with a read or an error for each partition."""
+
+
 class Fetch:
     """One request. It waits until it has `min_bytes`, a full partition, an error, or no time.
 
@@ -106,8 +129,14 @@ class Fetch:
     """
 
     def __init__(
-        self, request: FetchRequest, max_bytes: int, ready: Ready, cold_reads: ColdReads[Key]
+        self,
+        request: FetchRequest,
+        max_bytes: int,
+        ready: Ready,
+        cold_reads: ColdReads[Key],
+        memory: Account,
     ) -> None:
+        self._memory = memory
         self._cold_reads = cold_reads
         self._min_bytes = request.min_bytes
         self._committed = request.isolation_level == READ_COMMITTED
@@ -117,12 +146,19 @@ class Fetch:
         self._size_bytes = self.messages = 0
         self.has_waited = self.has_error = self._is_full = self._has_full_partition = False
 
-    async def run(self, reads: Sequence[Read]) -> None:
+    async def run(self, reads: Sequence[Read], now_s: float) -> None:
         """Fill in the results of the reads, waiting for records as long as the request allows."""
         loop, ready = asyncio.get_running_loop(), self._ready
         deadline_s, cold_deadline_s = loop.time() + self._wait_s, loop.time() + COLD_WAIT_S
         for read in reads:
-            read.fetcher.waiting[read.wake] = ready.reads[read] = None
+            fetcher = read.fetcher
+            fetcher.waiting[read.wake] = None
+            if read.idle_state == fetcher.state():
+                fetcher.touch(now_s)
+            else:
+                read.idle_state = None
+                read.result.high_watermark = -1
+                ready.reads[read] = None
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline_s + READ_TIMEOUT_S) as timeout:
@@ -138,9 +174,13 @@ class Fetch:
                             async with asyncio.timeout_at(min(retry_s, end_s)):
                                 await ready.event.wait()
         finally:
+            self._memory.set(0)
             for read in reads:
                 del read.fetcher.waiting[read.wake]
+            ready.reads.clear()
         for read in reads:
+            if read.idle_state is not None:
+                continue
             read.result.records = b"".join(read.parts)
             if timeout.expired() and read.result.high_watermark < 0 and not read.result.error:
                 read.result.error = Code.KAFKA_STORAGE_ERROR
@@ -156,6 +196,9 @@ class Fetch:
         self._ready.event.clear()
         for read in reads:
             fetcher, result = read.fetcher, read.result
+            state = fetcher.state()
+            read.idle_state = None
+            read.encoded = b""
             try:
                 if throttle_s := fetcher.throttle_s():
                     self._ready.reads[read], retry_s = None, min(retry_s, throttle_s)
@@ -165,6 +208,8 @@ class Fetch:
                     self._has_full_partition |= read.left_bytes <= 0
                 result.start_offset = await fetcher.start_offset()
                 read.note_ends()
+                if not read.parts and read.left_bytes > 0 and self._is_at_end(read):
+                    read.idle_state = state
             except FAILURES as error:
                 self.has_error, code = True, code_of(error, READING)
                 await yield_to_loop()
@@ -172,10 +217,19 @@ class Fetch:
                     result.error = code
         return retry_s
 
+    def _is_at_end(self, read: Read) -> bool:
+        result = read.result
+        end = result.last_stable_offset if self._committed else result.high_watermark
+        return max(result.start_offset, end) <= read.offset <= result.high_watermark
+
     async def _read(self, read: Read) -> None:
+        if not self._memory.has_room:
+            self._left_bytes = min(self._left_bytes, MIN_READ_BYTES)
         max_bytes, size_bytes, last = min(read.left_bytes, self._left_bytes), 0, None
         messages = 0
         end = read.fetcher.readable_end(self._committed)
+        if read.offset < end:
+            self._memory.set(self._size_bytes + max_bytes)
         entries = await read.fetcher.read(read.offset, max_bytes, self._committed)
         if not entries and read.offset < end:  # the log ends with a gap
             read.parts.append(marker := marker_at(end - 1, 0))
@@ -212,6 +266,7 @@ class Fetch:
             read.note_ends()
             if read.left_bytes > 0 and read.offset < read.fetcher.readable_end(self._committed):
                 read.wake()
+        self._memory.set(self._size_bytes)
         if entries:
             await yield_to_loop()
 
@@ -221,34 +276,56 @@ class Fetches:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._fetchers: dict[Key, Fetcher] = {}
+        self._fetchers = WeakValueDictionary[Key, Fetcher]()
+        self._idle_reads: dict[str, dict[int, Read]] = {}
+        self._idle_format = (0, 0)
+        """The version and the isolation level of the fetch that has left `_idle_reads`."""
+        self._idle_timer: asyncio.TimerHandle | None = None
+
+    def close(self) -> None:
+        self._take_idle_reads()
+
+    def _take_idle_reads(self) -> dict[str, dict[int, Read]]:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
+        idle_reads = self._idle_reads
+        self._idle_reads = {}
+        return idle_reads
 
     async def _open(
         self, keys: Iterable[Key], acl_operation: str = ""
     ) -> dict[Key, Fetcher | Exception]:
         """Return the partitions to read. Their topics are authorized for each request."""
-        client, known = self._client, self._fetchers
-        found: dict[Key, Fetcher | Exception] = {}
+        refused: dict[Key, Fetcher | Exception] = {}
         refusals: dict[str, Exception | None] = {}
-        missing = []
+        allowed = []
         for key in keys:
             if (topic := key[0]) not in refusals:
                 refusals[topic] = await self._refusal(topic, acl_operation)
             if (refusal := refusals[topic]) is not None:
-                found[key] = refusal
-            elif (fetcher := known.get(key)) is not None and not fetcher.is_closed:
+                refused[key] = refusal
+            else:
+                allowed.append(key)
+        return refused | await self._open_authorized(allowed, acl_operation)
+
+    async def _open_authorized(
+        self, keys: Iterable[Key], acl_operation: str = ""
+    ) -> dict[Key, Fetcher | Exception]:
+        known = self._fetchers
+        found: dict[Key, Fetcher | Exception] = {}
+        missing = []
+        for key in keys:
+            if (fetcher := known.get(key)) is not None and not fetcher.is_closed:
                 found[key] = fetcher
             else:
                 missing.append(key)
         if missing:
-            known = self._fetchers = {key: one for key, one in known.items() if not one.is_closed}
             found |= await concurrently(missing, partial(self._load, acl_operation=acl_operation))
             for key in missing:
-                if (
-                    isinstance(one := found[key], Fetcher)
-                    and len(known) < client.limits.max_partitions
-                ):
-                    known[key] = one
+                has_room = key in known or len(known) < self._client.limits.max_partitions
+                if isinstance(loaded := found[key], Fetcher) and has_room:
+                    known[key] = loaded
         return found
 
     async def _refusal(self, topic: str, acl_operation: str) -> Exception | None:
@@ -259,7 +336,7 @@ class Fetches:
             if not acl_operation:
                 client.broker.connections.use(client.principal, CONSUME, resource)
         except FAILURES as error:
-            return error
+            return error.with_traceback(None)  # whose frames would refer to the error
         return None
 
     async def _load(self, key: Key, operation: str = CONSUME, acl_operation: str = "") -> Fetcher:
@@ -271,33 +348,94 @@ class Fetches:
         """Respond with session id 0, which makes the client name all partitions each time."""
         if request.session_id:
             return FetchResponse(error=Code.FETCH_SESSION_ID_NOT_FOUND)
-        fetchers = await self._open(
-            (topic.name, one.index) for topic in request.topics for one in topic.partitions
-        )
-        ready, reads, topics = Ready(), list[Read](), list[FetchedTopic]()
-        cold_reads = self._client.cold_reads
-        fetch = Fetch(request, self._client.limits.max_fetch_bytes, ready, cold_reads)
-        for topic in request.topics:
-            results = [FetchedPartition(one.index) for one in topic.partitions]
-            topics.append(FetchedTopic(topic.name, results))
-            for wanted, result in zip(topic.partitions, results, strict=True):
-                if isinstance(fetcher := fetchers[topic.name, wanted.index], Exception):
-                    result.error, fetch.has_error = code_of(fetcher, READING), True
-                else:
-                    reads.append(Read(topic.name, fetcher, wanted, result, ready))
-        if cold_reads:
-            cold_reads.keep_only({one.key for one in reads})
-        await fetch.run(reads)
-        if fetch.has_waited and self._client.broker.access.on:
-            await self._withhold_forbidden(topics)
-        size_bytes = sum(len(one.result.records or b"") for one in reads)
-        self._client.traffic.count_out(fetch.messages, size_bytes)
+        client = self._client
+        ready = Ready()
+        plan = await self._plan(request, ready)
+        reads = [read for _, partitions in plan for read in partitions if isinstance(read, Read)]
+        memory = Account(client.broker.memory.deliveries, client.namespace.tenant)
+        fetch = Fetch(request, client.limits.max_fetch_bytes, ready, client.cold_reads, memory)
+        fetch.has_error = len(reads) < sum(len(partitions) for _, partitions in plan)
+        if client.cold_reads:
+            client.cold_reads.keep_only({read.key for read in reads})
+        await fetch.run(reads, client.broker.clock.monotonic_s())
+        topics = self._results(plan)
+        with_records = [read for read in reads if read.parts]
+        if fetch.has_waited and client.broker.access.on:
+            await self._withhold_forbidden(topics, {read.key[0] for read in with_records})
+        size_bytes = sum(len(read.result.records or b"") for read in with_records)
+        client.traffic.count_out(fetch.messages, size_bytes)
         return FetchResponse(_throttle_ms(reads), topics=topics)
 
-    async def _withhold_forbidden(self, topics: list[FetchedTopic]) -> None:
+    async def _plan(self, request: FetchRequest, ready: Ready) -> Plan:
+        """Authorize each topic, take over the idle reads that still fit, and open the others."""
+        idle_reads = self._take_idle_reads()
+        idle_format = self._client.header.version, request.isolation_level
+        if idle_format != self._idle_format:
+            self._idle_format = idle_format
+            idle_reads.clear()
+        plan: Plan = []
+        unopened = []
+        refusals: dict[str, Exception | None] = {}
+        for topic in request.topics:
+            partitions: list[Read | FetchedPartition] = []
+            plan.append((topic.name, partitions))
+            if topic.partitions and topic.name not in refusals:
+                refusals[topic.name] = await self._refusal(topic.name, "")
+            if (refusal := refusals.get(topic.name)) is not None:
+                code = code_of(refusal, READING)
+                partitions += (FetchedPartition(wanted.index, code) for wanted in topic.partitions)
+                continue
+            idle = idle_reads.get(topic.name, {})
+            for wanted in topic.partitions:
+                read = idle.pop(wanted.index, None)
+                if (
+                    read is not None
+                    and read.offset == wanted.offset
+                    and read.max_bytes == wanted.max_bytes
+                    and not read.fetcher.is_closed
+                ):
+                    read.ready = ready
+                    partitions.append(read)
+                else:
+                    unopened.append((topic.name, wanted, partitions, len(partitions)))
+                    partitions.append(_UNOPENED)
+        fetchers = await self._open_authorized(
+            (name, wanted.index) for name, wanted, _, _ in unopened
+        )
+        for name, wanted, partitions, place in unopened:
+            if isinstance(fetcher := fetchers[name, wanted.index], Exception):
+                partitions[place] = FetchedPartition(wanted.index, code_of(fetcher, READING))
+            else:
+                partitions[place] = Read(name, fetcher, wanted, ready)
+        return plan
+
+    def _results(self, plan: Plan) -> list[FetchedTopic]:
+        """Encode the results, and keep the idle reads for the next fetch."""
+        header = self._client.header
+        topics = []
+        for name, partitions in plan:
+            results = EncodedItems[FetchedPartition](header.version, flexible=header.is_flexible)
+            topics.append(FetchedTopic(name, results))
+            idle = {}
+            for read in partitions:
+                if not isinstance(read, Read):
+                    results.add(read)
+                elif read.idle_state is None:
+                    results.add_uncopied(read.result)
+                else:
+                    read.encoded = results.add(read.result, read.encoded)
+                    idle[read.result.index] = read
+            if idle:
+                self._idle_reads.setdefault(name, {}).update(idle)
+        if self._idle_reads:
+            loop = asyncio.get_running_loop()
+            self._idle_timer = loop.call_later(IDLE_READS_KEPT_S, self._take_idle_reads)
+        return topics
+
+    async def _withhold_forbidden(self, topics: list[FetchedTopic], with_records: set[str]) -> None:
         """Authorize the topics with records again, since rights can end while a fetch waits."""
-        for topic in (x for x in topics if any(one.records for one in x.partitions)):
-            if (refusal := await self._refusal(topic.name, "")) is not None:
+        for topic in topics:
+            if topic.name in with_records and (refusal := await self._refusal(topic.name, "")):
                 code = code_of(refusal, READING)
                 topic.partitions = [FetchedPartition(x.index, code) for x in topic.partitions]
 

@@ -43,6 +43,7 @@ class FetchHost(Protocol):
     compactor: Compactor
     dispatch_rates: tuple[RateQueue, ...]
     closing: bool
+    last_used_s: float
 
     @property
     def name(self) -> str: ...
@@ -125,6 +126,22 @@ class Fetcher:
     def is_in_use(self) -> bool:
         """Whether a client waits for messages, or has fetched within `IN_USE_S`."""
         return bool(self.waiting) or self._clock.monotonic_s() < self._in_use_until_s
+
+    def state(self) -> object:
+        """Return a value that stays equal as long as the start and both ends stay the same."""
+        log = self._log
+        return (
+            log.end_ordinal,
+            log.transactions.open_from,
+            self._offsets.start,
+            log.managed.record,
+            self._host.closing,
+        )
+
+    def touch(self, now_s: float) -> None:
+        """Note a fetch that has not read, because `state` was unchanged."""
+        self._host.last_used_s = now_s
+        self._in_use_until_s = now_s + IN_USE_S
 
     def wake(self) -> None:
         """Call the callbacks in `waiting`."""
