@@ -384,6 +384,7 @@ class TopicState:
         """Delete the deduplication state of long-idle producers whose names a broker generated."""
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
+        self.sources.pack_idle(now_ms, self.schedule.sources)
         for start in range(0, len(names), SOURCES_PER_RECORD):
             self.write(
                 SourcesForgotten(names[start : start + SOURCES_PER_RECORD]), lambda _error: None

@@ -15,8 +15,12 @@ the log's tail (`replay`) before anything is published.
 
 from __future__ import annotations
 
+import marshal
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import fields
+from operator import attrgetter
 
 from broker.topic.state.state_records import SourceProgress, StoredBatch
 from ledger.position import Position
@@ -31,6 +35,12 @@ assumes that older ones were forgotten.
 """
 AUTOMATIC_PREFIX = "~"
 """The prefix reserved for producer names that brokers generate."""
+PACK_AFTER_MS = 30_000
+"""How long a producer must be gone before its remembered batches are compressed."""
+MIN_PACKED_BATCHES = 8
+PACKED_BATCHES_PER_CALL = 8_000
+
+_COLUMNS = [attrgetter(field.name) for field in fields(StoredBatch)]
 
 
 class BatchInFlight:
@@ -53,9 +63,10 @@ class Source:
     """The deduplication state of one producer name."""
 
     __slots__ = (
+        "_confirmed",
+        "_packed",
         "automatic",
         "changed",
-        "confirmed",
         "epoch",
         "history_truncated",
         "idle_since_ms",
@@ -73,7 +84,8 @@ class Source:
         self.last_pushed = -1
         self.last_stored = -1
         self.in_flight: deque[BatchInFlight] = deque()
-        self.confirmed: deque[StoredBatch] = deque()
+        self._confirmed: deque[StoredBatch] = deque()
+        self._packed = b""
         self.changed: list[StoredBatch] = []
         self.idle_since_ms = 0
         self.history_truncated = False
@@ -85,6 +97,29 @@ class Source:
 
         It is 0 if the producer did not report the number.
         """
+
+    @property
+    def confirmed(self) -> deque[StoredBatch]:
+        """The latest stored batches, oldest first."""
+        if self._packed:
+            self._confirmed.extend(self.remembered())
+            self._packed = b""
+        return self._confirmed
+
+    def remembered(self) -> Iterable[StoredBatch]:
+        """Return the batches of `confirmed`, but leave them packed."""
+        if self._packed:
+            return map(StoredBatch, *marshal.loads(zlib.decompress(self._packed)))
+        return self._confirmed
+
+    def pack(self) -> int:
+        """Compress `confirmed` until its next use, and return the number of batches packed."""
+        if (count := len(self._confirmed)) < MIN_PACKED_BATCHES:
+            return 0
+        columns = [[*map(column, self._confirmed)] for column in _COLUMNS]
+        self._packed = zlib.compress(marshal.dumps(columns), level=1)
+        self._confirmed = deque()
+        return count
 
     def check(
         self, first: int, last: int, ids: Iterable[int] | None = None
@@ -202,11 +237,12 @@ class Source:
         # No later producer can take a generated name and batch its messages differently.
         count = 0 if self.automatic else count
         batch = StoredBatch(first, last, ledger_id, entry_id, count, transaction_id)
-        self.confirmed.append(batch)
+        confirmed = self._confirmed or self.confirmed
+        confirmed.append(batch)
         self.changed.append(batch)
         self.last_stored = last
-        if len(self.confirmed) > keep:
-            self.confirmed.popleft()
+        if len(confirmed) > keep:
+            confirmed.popleft()
             self.history_truncated = True
         if len(self.changed) > keep:
             del self.changed[0]
@@ -334,13 +370,14 @@ class Deduplication:
         source.epoch = max(source.epoch, progress.epoch)
         source.idle_since_ms = progress.idle_since_ms
         source.partitions = progress.partitions or source.partitions
+        confirmed = source.confirmed
         for batch in progress.batches:
             if batch.last_sequence_id > source.last_stored:
-                source.confirmed.append(batch)
+                confirmed.append(batch)
                 source.last_stored = batch.last_sequence_id
-        while len(source.confirmed) > self._keep:
-            source.confirmed.popleft()
-        if len(source.confirmed) >= min(self._keep, CERTAIN_BATCHES):
+        while len(confirmed) > self._keep:
+            confirmed.popleft()
+        if len(confirmed) >= min(self._keep, CERTAIN_BATCHES):
             source.history_truncated = True
         source.last_stored = max(source.last_stored, progress.last_sequence_id)
         source.last_pushed = source.last_stored
@@ -392,6 +429,20 @@ class Deduplication:
         self.forgotten_total += len(names)
         return names
 
+    def pack_idle(self, now_ms: int, schedule: Deduplication) -> None:
+        """Compress the batches of some producers that have gone, here and in `schedule`.
+
+        One that was killed is remembered for hours, and one with its own name for ever.
+        """
+        packed = 0
+        for source in self._sources.values():
+            if 0 < source.idle_since_ms <= now_ms - PACK_AFTER_MS:
+                packed += source.pack()
+                if (delayed := schedule.get(source.name)) is not None:
+                    packed += delayed.pack()
+                if packed >= PACKED_BATCHES_PER_CALL:
+                    return
+
     def take_changes(self) -> list[SourceProgress]:
         """Return the producer states that changed since the last call, with their new batches."""
         changes = [self._progress(source, source.changed) for source in self._dirty.values()]
@@ -402,7 +453,7 @@ class Deduplication:
 
     def snapshot(self) -> list[SourceProgress]:
         """Return the state of all producer names, with all their remembered batches."""
-        return [self._progress(source, source.confirmed) for source in self._sources.values()]
+        return [self._progress(source, source.remembered()) for source in self._sources.values()]
 
     @staticmethod
     def _progress(source: Source, batches: Iterable[StoredBatch]) -> SourceProgress:

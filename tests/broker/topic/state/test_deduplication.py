@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pickle
+
 import pytest
 
-from broker.topic.state.deduplication import Deduplication
+from broker.topic.state.deduplication import PACK_AFTER_MS, Deduplication
 from broker.topic.state.state_records import StoredBatch
 from magnetar.errors import InvalidArgument, SequenceOverlap
 
@@ -121,3 +123,20 @@ def test_a_forgotten_id_is_no_duplicate_once_transactions_are_involved() -> None
     sources.replay("p", 3, 3, 1, 3, 1, 7)
 
     assert not source.has(0, 0, if_forgotten=True)
+
+
+def test_a_producer_that_has_gone_takes_little_memory_and_keeps_its_batches() -> None:
+    sources = Deduplication(remembered_batches=1_024, automatic_sources=10)
+    stored_up_to(sources, "p", 999)
+    source = sources.open("p", 1)
+    sources.closed(source, now_ms=1)
+    sources.take_changes()
+    before = sources.snapshot()
+
+    sources.pack_idle(1 + PACK_AFTER_MS, Deduplication(1_024, 10))
+
+    assert sources.snapshot() == before
+    assert len(pickle.dumps(source)) < 10_000
+    sources.stored(source, source.push(1_000, 1_000), 2, 0)
+    assert source.check(4, 4) == StoredBatch(4, 4, 1, 4)
+    assert source.confirmed[-1] == StoredBatch(1_000, 1_000, 2, 0)
