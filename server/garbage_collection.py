@@ -1,21 +1,44 @@
-"""Tunes Python's garbage collector for a server.
+"""Collects a server's cyclic garbage without long pauses.
 
-High thresholds keep collections rare, but a full collection may then be hours away. Until it runs,
-an unloaded topic keeps its memory, because its parts refer to each other. A server therefore also
-collects whenever its heap has grown by half, so the cost is proportional to the growth.
+Closed topics and connections need no collection (`magnetar.runtime.cycles`), but libraries and
+error paths leave cycles too. Python's full collection stops all threads, in a large heap for longer
+than a metadata session lasts. A server therefore lets Python collect only young objects, and looks
+at the old ones when the heap has grown by half.
+
+In a large heap, it marks the reachable objects in short turns of the event loop, and moves the
+others back to the youngest generation. Python's collector then decides about them, so a mark that
+is wrong or outdated can only delay the freeing of an object.
 """
 
 from __future__ import annotations
 
+import asyncio
+import ctypes
 import gc
 import sys
+from collections import defaultdict, deque
+from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
-THRESHOLDS: Final = (50_000, 20, 20)
+from magnetar.runtime.clock import yield_to_loop
+
+YOUNG_OBJECTS: Final = 50_000
+YOUNG_INTERVAL_S: Final = 2.0
 CHECK_INTERVAL_S: Final = 10.0
 MIN_GROWTH_BLOCKS: Final = 100_000
-MAX_BLOCKS: Final = 2_000_000
-"""A larger heap is left to the thresholds, because a collection stops all threads for too long."""
+MAX_BLOCKS: Final = 500_000
+"""The largest heap that is collected in one pause."""
+OBJECTS_PER_TURN: Final = 5_000
+MARKING_PAUSE_S: Final = 0.02
+"""The pause after each turn of marking, which leaves most of the core to the clients."""
+MAX_SUSPECTS: Final = 500_000
+"""The most old objects in one pause. A cycle that needs more than this is never freed."""
+
+_NEVER: Final = (1 << 31) - 1
+_REGION_BITS: Final = 16
+_OBJECT_BITS: Final = 5
+"""An object that can be part of a cycle has at least 32 bytes."""
 
 
 class GarbageCollector:
@@ -24,16 +47,110 @@ class GarbageCollector:
     def __init__(self) -> None:
         gc.collect()
         gc.freeze()
-        gc.set_threshold(*THRESHOLDS)
+        gc.set_threshold(YOUNG_OBJECTS, 1, _NEVER)
         gc.enable()
         self._frozen_blocks = sys.getallocatedblocks()
         self._live_blocks = 0
 
-    def collect_if_grown(self) -> None:
-        allowed = self._live_blocks + max(self._live_blocks // 2, MIN_GROWTH_BLOCKS)
-        if allowed < self._blocks() <= MAX_BLOCKS:
-            gc.collect()
-            self._live_blocks = self._blocks()
+    async def run(self) -> None:
+        await asyncio.gather(self._collect_young_forever(), self._collect_old_forever())
+
+    async def _collect_young_forever(self) -> None:
+        # Python subtracts freed objects from its count, so new objects that replace old ones would
+        # make the young generation as large as the heap.
+        while True:
+            await asyncio.sleep(YOUNG_INTERVAL_S)
+            gc.collect(1)
+
+    async def _collect_old_forever(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            await self.collect_if_grown()
+
+    async def collect_if_grown(self) -> None:
+        blocks = self._blocks()
+        self._live_blocks = min(self._live_blocks, blocks)
+        if blocks > self._live_blocks + max(self._live_blocks // 2, MIN_GROWTH_BLOCKS):
+            if blocks <= MAX_BLOCKS:
+                gc.collect()
+            else:
+                await _collect_in_turns()
+            self._live_blocks = min(blocks, self._blocks())
 
     def _blocks(self) -> int:
         return sys.getallocatedblocks() - self._frozen_blocks
+
+
+class _Marks:
+    """A set of addresses, which takes a 32nd of the heap's size and keeps no object alive."""
+
+    def __init__(self) -> None:
+        self._regions = defaultdict[int, bytearray](
+            partial(bytearray, 1 << _REGION_BITS - _OBJECT_BITS)
+        )
+        self._work = 0
+
+    def add(self, objects: Iterable[object]) -> list[object]:
+        """Mark the objects, and return those that had no mark."""
+        added = []
+        for value in filter(gc.is_tracked, objects):
+            address = id(value)
+            region = self._regions[address >> _REGION_BITS]
+            index = (address >> _OBJECT_BITS) % len(region)
+            if not region[index]:
+                region[index] = True
+                added.append(value)
+        return added
+
+    async def add_reachable(
+        self, pending: list[object], *, pause_s: float = 0.0, added: list[object] | None = None
+    ) -> None:
+        """Mark these objects and all that they reach, and append the newly marked to `added`."""
+        while pending:
+            taken = _take(pending, OBJECTS_PER_TURN)
+            unmarked = self.add(taken)
+            pending += gc.get_referents(*unmarked)
+            if added is not None:
+                added += unmarked
+            self._work += len(taken)
+            if self._work >= OBJECTS_PER_TURN:
+                self._work = 0
+                await asyncio.sleep(pause_s)
+
+
+async def _collect_in_turns() -> None:
+    marks = _Marks()
+    roots = [sys.modules, asyncio.get_running_loop(), *asyncio.all_tasks()]
+    await marks.add_reachable(roots, pause_s=MARKING_PAUSE_S)
+    old = gc.get_objects(generation=2)
+    groups: list[list[object]] = [[]]
+    while old:
+        if len(groups[-1]) >= OBJECTS_PER_TURN:
+            groups.append([])
+        await marks.add_reachable(_take(old, OBJECTS_PER_TURN // 10), added=groups[-1])
+    # A group has whole cycles, and refers only to earlier groups, so the last one goes first.
+    for group in reversed(groups):
+        while group:
+            _make_young(_take(group, MAX_SUSPECTS))
+            gc.collect(0)
+            await yield_to_loop()
+
+
+def _take(objects: list[object], count: int) -> list[object]:
+    taken = objects[-count:]
+    del objects[-count:]
+    return taken
+
+
+def _make_young(objects: list[object]) -> None:
+    """Move objects to the youngest generation, which only Python's stable C API can do."""
+    prototype = ctypes.PYFUNCTYPE(None, ctypes.c_void_p)
+    untrack = prototype(("PyObject_GC_UnTrack", ctypes.pythonapi))
+    track = prototype(("PyObject_GC_Track", ctypes.pythonapi))
+    addresses = [*map(id, objects)]
+    # Tracking an object twice is fatal. No bytecode, and thus no other thread, may run in between.
+    gc.disable()
+    try:
+        deque(zip(map(untrack, addresses), map(track, addresses), strict=True), maxlen=0)
+    finally:
+        gc.enable()

@@ -11,14 +11,15 @@ import resource
 import signal
 import sys
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Final
 
 import uvloop
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.allocator import keep_freed_memory
-from server.garbage_collection import CHECK_INTERVAL_S, GarbageCollector
+from magnetar.runtime.cycles import breaking_cycles
+from server.garbage_collection import GarbageCollector
 from serverlib.loop_turns import PROCESS_TURNS
 
 SWITCH_INTERVAL_S: Final = 0.0002
@@ -87,15 +88,14 @@ class _Lifecycle:
 
     async def _run(self) -> None:
         async with AsyncExitStack() as stack:
+            stack.enter_context(breaking_cycles())
             announcement = await self._started(stack)
             self._serving = True
-            collector = GarbageCollector()
+            collecting = asyncio.create_task(GarbageCollector().run(), name="collecting garbage")
+            stack.callback(collecting.cancel)
             stack.enter_context(PROCESS_TURNS.measuring())
             print(announcement, file=sys.stderr, flush=True)
-            while not self._stopped.is_set():
-                collector.collect_if_grown()
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._stopped.wait(), CHECK_INTERVAL_S)
+            await self._stopped.wait()
 
     async def _started(self, stack: AsyncExitStack) -> str:
         try:

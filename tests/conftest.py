@@ -18,7 +18,7 @@ import typer.testing
 from hypothesis import HealthCheck, settings
 
 from magnetar.authentication import VARIABLES
-from server.garbage_collection import THRESHOLDS
+from server.garbage_collection import YOUNG_OBJECTS
 
 pytest_plugins = ["tests.programs", "tests.s3_server"]
 
@@ -87,7 +87,7 @@ def counted_ledger_ids(monkeypatch) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Tune the garbage collector as a server does. It would take a tenth of the tests' time."""
+    """Make garbage collections rare. They would take a tenth of the tests' time."""
     gc.disable()
     try:
         return (yield)
@@ -95,4 +95,4 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
         gc.collect()
         gc.freeze()
-        gc.set_threshold(*THRESHOLDS)
+        gc.set_threshold(YOUNG_OBJECTS, 20, 20)

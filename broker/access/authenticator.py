@@ -100,7 +100,10 @@ class Authenticator:
             check = self._checks[credentials] = asyncio.create_task(
                 self._check(credentials, peer, key), name="authentication"
             )
-        return await shielded(check)  # others may wait for the same check
+        try:
+            return await shielded(check)  # others may wait for the same check
+        finally:
+            del check  # the traceback of its error has this frame
 
     def stop(self) -> None:
         for check in self._checks.values():

@@ -21,6 +21,7 @@ from broker.api.requests import ConnectionReplaced, Login, Principal, TooManyCon
 from broker.settings import BrokerSettings
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
 from metadata.brokers import AMQP, GRPC, KAFKA, MQTT, PULSAR, ROCKETMQ
@@ -306,6 +307,7 @@ class ConnectionRegister:
         for tenant in [*connection.uses]:
             self._end_use(connection, tenant, error)
         connection.socket = connection.login = None
+        free_when_unused(connection)
 
     def _end_use(self, connection: Connection, tenant: str, error: MagnetarError) -> None:
         connection.uses.pop(tenant).error = error

@@ -237,7 +237,10 @@ class AccessControl:
         if isinstance(refusal, Unauthorized):
             self.refusals.add(principal.current, operation, resource, refusal, self._enforced)
             if self._enforced:
-                raise refusal
+                try:
+                    raise refusal
+                finally:
+                    del refusal  # its traceback has this frame
 
     async def allows(self, principal: Principal, operation: str, resource: Resource) -> bool:
         """Return whether `check` would pass, without recording a refusal.

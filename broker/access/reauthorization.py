@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from broker.access.control import AccessControl
@@ -18,6 +19,7 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 CHECK_INTERVAL_S: Final = 1.0
 BATCH_SIZE: Final = 500
 """Number of sessions to check before yielding to the event loop."""
+FORGET_BATCH_SIZE: Final = 5_000
 MAX_CONCURRENT_CHECKS: Final = 8
 """Limits concurrent rechecks of credentials, so that providers have capacity for new clients."""
 
@@ -38,14 +40,19 @@ class Ending:
     """A `RevocableSession` that calls a function when it is ended."""
 
     def __init__(self, end: Callable[[MagnetarError], None]) -> None:
-        self._end = end
+        self._end: Callable[[MagnetarError], None] | None = end
         self.closed = False
 
     def end(self, error: MagnetarError) -> None:
         """End the session by passing `error` to the callback, unless the session is closed."""
-        if not self.closed:
-            self.closed = True
-            self._end(error)
+        if not self.closed and (end := self._end) is not None:
+            self.close()
+            end(error)
+
+    def close(self) -> None:
+        """Close the session without the callback, and release what that refers to."""
+        self.closed = True
+        self._end = None
 
 
 class Reauthorizer:
@@ -68,6 +75,7 @@ class Reauthorizer:
         """No credentials of an open session expire before this time."""
         self._prune_at = BATCH_SIZE
         """The length of `_open` at which its closed sessions are removed."""
+        self._forget_from = 0
         access.on_change(self._mark_changed)
 
     def add(
@@ -108,26 +116,36 @@ class Reauthorizer:
         task = asyncio.ensure_future(work)
         reasons: list[MagnetarError] = []
 
-        def end(reason: MagnetarError) -> None:
+        def end(task: asyncio.Task[Result], reason: MagnetarError) -> None:
             reasons.append(reason)
             task.cancel()
 
-        ending = Ending(end)
+        ending = Ending(partial(end, task))
         self.add(principal, operation, resource, ending)
         try:
             return await task
         except asyncio.CancelledError:
             if reasons:
-                raise reasons[0] from None
+                raise reasons.pop() from None
             raise
         finally:
-            ending.closed = True
+            ending.close()
+            del task  # the traceback of its error has this frame
 
     async def run(self) -> None:
         """Call `reauthorize` periodically until cancelled."""
         while True:
             await self._clock.sleep(CHECK_INTERVAL_S)
             await self.reauthorize()
+            self._forget_closed()
+
+    def _forget_closed(self) -> None:
+        """Drop the closed sessions in the next part of `_open`. Each keeps its topic in memory."""
+        first = self._forget_from
+        part = slice(first, first + FORGET_BATCH_SIZE)
+        kept = [tracked for tracked in self._open[part] if not tracked.session.closed]
+        self._forget_from = first + len(kept) if part.stop < len(self._open) else 0
+        self._open[part] = kept
 
     async def reauthenticate(self, interval_s: float) -> None:
         """Recheck the credentials of open sessions periodically until cancelled.

@@ -98,6 +98,7 @@ class Connection:
     """
 
     __slots__ = (
+        "__weakref__",
         "_prune_at",
         "account",
         "address",

@@ -173,14 +173,18 @@ class Maintenance:
                 if not self._registry.is_loading_many():
                     break
                 await self._clock.sleep(1)
-            now_s, topics = self._clock.monotonic_s(), self._registry.all()
-            stride = 1 + len(topics) // self._limits.maintained_unused_topics
-            for number, topic in enumerate(topics):
-                topic.sample_traffic(now_s)
-                if (number + turn) % stride == 0 or topic.in_use:
-                    self._maintain_soon(topic)
-                if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
-                    await yield_to_loop()
+            await self._maintain_all(turn)
+
+    async def _maintain_all(self, turn: int) -> None:
+        """Start one round. In the endless loop, these variables would keep unloaded topics."""
+        now_s, topics = self._clock.monotonic_s(), self._registry.all()
+        stride = 1 + len(topics) // self._limits.maintained_unused_topics
+        for number, topic in enumerate(topics):
+            topic.sample_traffic(now_s)
+            if (number + turn) % stride == 0 or topic.in_use:
+                self._maintain_soon(topic)
+            if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
+                await yield_to_loop()
 
     async def _reopen_gate_forever(self) -> None:
         while True:

@@ -23,24 +23,6 @@ async def call_owners(
     reported as unreachable, and it runs once more for the topics that then have another owner.
     """
     failures: dict[str, MagnetarError] = {}
-
-    async def call_each(owners: Mapping[str, BrokerRegistration], *, is_retry: bool) -> None:
-        by_owner: dict[BrokerRegistration, list[str]] = {}
-        for topic, owner in owners.items():
-            by_owner.setdefault(owner, []).append(topic)
-            failures.pop(topic, None)
-        await all_done(call_one(*pair, is_retry) for pair in by_owner.items())
-
-    async def call_one(owner: BrokerRegistration, own: list[str], is_retry: bool) -> None:
-        try:
-            await call(owner, own)
-        except (MagnetarError, TimeoutError) as error:  # it says nothing about the topics
-            reason = str(error) or "it did not respond in time"
-            failure = ConnectionFailed(f"the call to broker {owner.broker_id} failed: {reason}")
-            failures.update(dict.fromkeys(own, failure))
-            if not is_retry and _is_unanswered(error):
-                await call_each(await leaders.report_unreachable(owner, own), is_retry=True)
-
     found: dict[str, BrokerRegistration] = {}
     for topic in topics:
         try:
@@ -50,8 +32,34 @@ async def call_owners(
                 failures[topic] = ConnectionFailed(f"no broker can serve {topic} now; try again")
         except MagnetarError as error:
             failures[topic] = error
-    await call_each(found, is_retry=False)
+    await _call_each(leaders, found, call, failures, is_retry=False)
     return failures
+
+
+async def _call_each(
+    leaders: Leaders,
+    owners: Mapping[str, BrokerRegistration],
+    call: Call,
+    failures: dict[str, MagnetarError],
+    *,
+    is_retry: bool,
+) -> None:
+    async def call_one(owner: BrokerRegistration, own: list[str]) -> None:
+        try:
+            await call(owner, own)
+        except (MagnetarError, TimeoutError) as error:  # it says nothing about the topics
+            reason = str(error) or "it did not respond in time"
+            failure = ConnectionFailed(f"the call to broker {owner.broker_id} failed: {reason}")
+            failures.update(dict.fromkeys(own, failure))
+            if not is_retry and _is_unanswered(error):
+                successors = await leaders.report_unreachable(owner, own)
+                await _call_each(leaders, successors, call, failures, is_retry=True)
+
+    by_owner: dict[BrokerRegistration, list[str]] = {}
+    for topic, owner in owners.items():
+        by_owner.setdefault(owner, []).append(topic)
+        failures.pop(topic, None)
+    await all_done(call_one(*pair) for pair in by_owner.items())
 
 
 def _is_unanswered(error: Exception) -> bool:

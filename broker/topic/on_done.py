@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from magnetar.errors import MagnetarError
+from magnetar.runtime.cycles import free_when_unused
 
 OnDone = Callable[[MagnetarError | None], None]
 """A callback that is called once, with None on success or with the error on failure."""
@@ -25,4 +26,5 @@ async def done(begin: Callable[[OnDone], None]) -> None:
     begin(on_done)
     error = await ended
     if error is not None:
+        free_when_unused(error)
         raise error

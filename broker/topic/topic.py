@@ -93,6 +93,7 @@ from magnetar.errors import (
     TopicMoved,
     TopicNotFound,
 )
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
@@ -990,6 +991,17 @@ class Topic:
                 consumer.end(error)
         self.log.managed.abandon(str(error))
         self._on_closed(self)
+        free_when_unused(
+            self,
+            self.log,
+            self.state,
+            self.forward_queues,
+            self.publishing,
+            self.schedule,
+            self.replication,
+            self.pulls,
+            *self.features,
+        )
 
 
 async def _read_failures(*steps: Callable[[], Awaitable[None]]) -> list[MagnetarError]:

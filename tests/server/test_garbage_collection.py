@@ -6,10 +6,14 @@ import subprocess
 import sys
 from textwrap import dedent
 
+import pytest
+
 PRELUDE = """
-import gc, weakref
+import asyncio, gc, weakref
 from server import garbage_collection
 from server.garbage_collection import MAX_BLOCKS, MIN_GROWTH_BLOCKS, GarbageCollector
+
+garbage_collection.MARKING_PAUSE_S = 0
 
 class Topic:
     def __init__(self, blocks):
@@ -28,7 +32,7 @@ def run(program: str) -> None:
 
 def test_a_running_server_frees_old_garbage() -> None:
     run("""
-        import asyncio, signal
+        import signal
         from contextlib import asynccontextmanager
         garbage_collection.CHECK_INTERVAL_S = 0.01
         from server.process import _serve
@@ -49,19 +53,49 @@ def test_a_running_server_frees_old_garbage() -> None:
 def test_a_heap_is_collected_again_only_after_it_has_grown_by_half() -> None:
     run("""
         collector, live = GarbageCollector(), Topic(500_000)
-        collector.collect_if_grown()
+        asyncio.run(collector.collect_if_grown())
         first = old_garbage(200_000)
-        collector.collect_if_grown()
+        asyncio.run(collector.collect_if_grown())
         assert first() is not None
         old_garbage(100_000)
-        collector.collect_if_grown()
+        asyncio.run(collector.collect_if_grown())
         assert first() is None
     """)
 
 
-def test_a_large_heap_is_not_collected() -> None:
+@pytest.mark.extended
+def test_the_garbage_of_a_large_heap_is_freed_in_small_collections() -> None:
     run("""
-        collector, garbage = GarbageCollector(), old_garbage(MAX_BLOCKS + 10_000)
-        collector.collect_if_grown()
-        assert garbage() is not None
+        def count_objects(phase, info):
+            if phase == "start":
+                sizes.append(sum(len(gc.get_objects(n)) for n in range(info["generation"] + 1)))
+
+        collector = GarbageCollector()
+        topics = [Topic(1) for _ in range(MAX_BLOCKS // 3)]
+        half = len(topics) // 2
+        for early, late in zip(topics[:half:2], topics[-2::-2]):
+            early.cycle = late
+            late.cycle = early
+        del early, late
+        gc.collect(1)
+        del topics[::2]
+        sizes = []
+        gc.callbacks.append(count_objects)
+
+        asyncio.run(collector.collect_if_grown())
+
+        assert sum(type(value) is Topic for value in gc.get_objects()) == len(topics)
+        assert all(topic.cycle is topic for topic in topics)
+        assert max(sizes) < 20_000, max(sizes)
+    """)
+
+
+@pytest.mark.extended
+def test_python_never_starts_a_full_collection() -> None:
+    run("""
+        garbage_collection.YOUNG_OBJECTS = 100
+        GarbageCollector()
+        before = gc.get_stats()[2]["collections"]
+        live = [[] for _ in range(300_000)]
+        assert gc.get_stats()[2]["collections"] == before
     """)

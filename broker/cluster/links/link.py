@@ -25,6 +25,7 @@ from magnetar.errors import (
 )
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.broker_pb2 import Error
 from magnetar.wire.errors import to_exception
 
@@ -162,6 +163,7 @@ class Link(ABC):
             for _, on_response in pending.values():
                 on_response(error)
             self.ended(error)
+            free_when_unused(self)
 
     def _close_stream(self) -> None:
         stream, self._stream, self.is_open = self._stream, None, False
@@ -182,6 +184,7 @@ class Link(ABC):
                 error = ConnectionFailed("a link failed; see the broker's log")
             was_open = self.is_open
             self._close_stream()
+            free_when_unused(error)
             if was_open:
                 backoff.reset()
                 self.broken(error)

@@ -12,6 +12,7 @@ from broker.api.requests import OnEnded
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.errors import to_error
 
 Respond = Callable[[Response], None]
@@ -95,6 +96,7 @@ class LinkSession:
         """Drop the queued requests, cancel the running ones, and close the handler."""
         if not self.closed:
             self.closed = True
+            free_when_unused(self)
             self._requests.clear()  # the cancellation takes effect only when `_serve` waits
             for task in self._tasks:
                 task.cancel()

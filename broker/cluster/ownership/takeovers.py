@@ -45,24 +45,34 @@ class TakeoverWatch:
         only sends clients to the new owner sooner.
         """
         loop = asyncio.get_running_loop()
-        reading: list[asyncio.Task[None]] = []
+        reading: asyncio.Task[None] | None = None
+        has_changed = False
 
         async def read() -> None:
-            with suppress(MagnetarError):
-                try:
-                    owner = (await self._topics.peek(topic.name)).owner
-                except NotFound:
-                    owner = None
-                if owner != mine and not topic.closing:
-                    topic.abandon()
+            nonlocal has_changed, reading
+            try:
+                while has_changed and not topic.closing:
+                    has_changed = False
+                    await self._abandon_if_taken(topic, mine)
+            finally:
+                reading = None
 
         def changed() -> None:
-            if not topic.closing and (not reading or reading[0].done()):
-                reading[:] = [loop.create_task(read())]
-            elif reading:
-                reading[0].add_done_callback(lambda _task: None if topic.closing else changed())
+            nonlocal has_changed, reading
+            has_changed = True
+            if reading is None and not topic.closing:
+                reading = loop.create_task(read())
 
         self._watches[topic.name] = self._topics.watch(topic.name, changed, written)
+
+    async def _abandon_if_taken(self, topic: Topic, mine: Owner) -> None:
+        with suppress(MagnetarError):
+            try:
+                owner = (await self._topics.peek(topic.name)).owner
+            except NotFound:
+                owner = None
+            if owner != mine and not topic.closing:
+                topic.abandon()
 
     def hold_back(self, topic: Topic, former: Owner) -> None:
         """Pause the subscriptions that must not be served by two brokers at once.

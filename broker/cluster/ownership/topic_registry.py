@@ -22,6 +22,7 @@ from magnetar.errors import (
     NotSupported,
     OperationTimeout,
 )
+from magnetar.runtime.cycles import free_when_unused
 from metadata.brokers import BrokerRegistration
 
 MANY_LOADS: Final = 24
@@ -97,6 +98,8 @@ class TopicRegistry:
             if task.cancelled() and (waiter is None or not waiter.cancelling()):
                 raise NotOwner(f"this broker gave up loading {name}; look it up again") from None
             raise
+        finally:
+            del task  # the traceback of its error has this frame
 
     def is_loading_many(self) -> bool:
         """Return whether so many topics are loading that background work should give way."""
@@ -162,6 +165,8 @@ class TopicRegistry:
         self._taking_over.discard(name)
         self._failures.pop(name, None)
         error = None if task.cancelled() else task.exception()
+        if error is not None:
+            free_when_unused(task)
         if isinstance(error, LedgerError | InvalidFrame | NotSupported | OperationTimeout):
             self._failures[name] = LoadFailure(name, str(error), task.get_loop().time())
             if len(self._failures) > MAX_FAILURES:
@@ -191,6 +196,7 @@ class TopicRegistry:
         try:
             await shield(task)
         finally:
+            free_when_unused(task)
             if task.done():
                 self._closing.pop(topic.name, None)
             else:

@@ -57,6 +57,7 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.levels import CONVERTED_GROUPS, REPLICATED_GROUPS
 
@@ -608,6 +609,7 @@ class Coordinator:
             timer.cancel()
         for future in self._waiting:
             _resolve(future, error)
+        free_when_unused(self)
 
 
 def _resolve(future: asyncio.Future[Any], result: object) -> None:

@@ -75,12 +75,7 @@ class OffsetMirror:
             await self._clock.sleep(INTERVAL_S)
             self._due.clear()
             with acting_as(SYSTEM):
-                mirroring = [
-                    self._mirror(TopicName.parse(topic.name), groups.coordinator)
-                    for topic in self._registry.all()
-                    if (groups := topic.features.get(Groups)) and groups.coordinator is not None
-                ]
-                await all_done(mirroring)
+                await self._mirror_all()
                 await self._propose()
 
     async def _propose(self) -> None:
@@ -94,6 +89,13 @@ class OffsetMirror:
                 return
             by_coordinator.setdefault(name.full, []).append(one)
         await self._deliver(by_coordinator)
+
+    async def _mirror_all(self) -> None:
+        await all_done(
+            self._mirror(TopicName.parse(topic.name), groups.coordinator)
+            for topic in self._registry.all()
+            if (groups := topic.features.get(Groups)) and groups.coordinator is not None
+        )
 
     async def _mirror(self, topic: TopicName, coordinator: Coordinator) -> None:
         try:

@@ -31,6 +31,7 @@ from broker.topic.on_done import OnDone, done
 from ledger.offload.waiting import ColdReads, StillLoading, StoreUnavailable
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from metadata.levels import MQTT_FLEETS
 
 RETRY_S: Final = 1.0
@@ -174,6 +175,7 @@ class MqttCoordinator:
                     f"{self._host.name} was closed during the call, whose outcome is unknown"
                 )
             )
+        free_when_unused(self, self.clients, self._delivery, self._journal)
 
     def close(self, error: MagnetarError) -> None:
         """Cancel the tasks and timers, and end all links with `error`."""

@@ -27,6 +27,7 @@ from magnetar.mqtt_filters import (
     is_topic,
     split_grant_topic,
 )
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 
 SUBSCRIPTION = "mqtt"
@@ -79,6 +80,7 @@ class MqttRequests:
             )
             question = _question(CONSUME, topic, "#", client_id)
             access.refusals.add(principal, LOOKUP, whole, error, question=question)
+            free_when_unused(error)
             raise error
         if topic.persistent and access.on:  # a grant on a filter also allows creating the topic
             creating = next((one for _, one in used if one.is_mqtt_filter), whole)

@@ -31,6 +31,7 @@ from magnetar.errors import (
 )
 from magnetar.mqtt_filters import JOINED_EXCHANGE
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 
 READ_BYTES: Final = 64 << 10
@@ -98,6 +99,7 @@ class Forwarder:
         """Stop forwarding, and report no more progress."""
         self._task.cancel()
         self._backlogs.close()
+        free_when_unused(self)
 
     def _ended(self, task: asyncio.Task[NoReturn]) -> None:
         if not task.cancelled():

@@ -18,6 +18,7 @@ from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.values import Queue
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.log_throttle import LogThrottle
 
 ROUND_BYTES: Final = 1 << 20
@@ -81,6 +82,7 @@ class QueueBacklogs:
         """Stop sending. No callback is called any more."""
         for backlog in self._backlogs.values():
             backlog.task.cancel()
+        free_when_unused(self, *(backlog.task for backlog in self._backlogs.values()))
 
     async def until_room(self) -> None:
         """Wait until the backlogs are below `MAX_WAITING_BYTES`."""

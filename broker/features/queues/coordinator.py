@@ -43,6 +43,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.levels import MQTT_EXCHANGE
 
@@ -94,6 +95,7 @@ class TopologyCoordinator:
         if self._applying is not None:
             self._applying.cancel()
         self.leases.end_sessions(error)
+        free_when_unused(self)
 
     async def update(self, update: Update) -> Response:
         """Apply a declaration or deletion, and return once no broker routes without it.

@@ -26,6 +26,7 @@ from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 
 MIN_PAUSE_S: Final = 0.03
@@ -115,6 +116,7 @@ class OwnedQueue:
         self.subscription.expiry.ttl_ms_at = None
         for session in [*self.sessions]:
             session.end(error)
+        free_when_unused(self, self.dead_letters)
 
     @property
     def in_use(self) -> bool:

@@ -33,6 +33,7 @@ from magnetar.errors import (
     ResourceInUse,
 )
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from serverlib.pending_futures import PendingFutures
 
@@ -83,6 +84,7 @@ class QueueSession:
             self._remove_publisher(publisher)
         for number in [*self._consumers]:
             self._close_consumer(number)
+        free_when_unused(self)
 
     async def handle(self, request: pb.Request) -> pb.Response | Later | None:
         """Handle a request. Raises NotSupported for a kind that this release does not know."""
@@ -327,19 +329,20 @@ class QueueSession:
         """Acknowledge messages. Wait for the object store, or the link's publishes would fail."""
         loop = asyncio.get_running_loop()
         result: asyncio.Future[MagnetarError | None] = loop.create_future()
+        self._track(result)
+        self._try_to_acknowledge(positions, result)
 
-        def attempt() -> None:
-            if not result.done():
-                self._subscription.acknowledge(positions, None, on_done)
-
+    def _try_to_acknowledge(
+        self, positions: list[MessagePosition], result: asyncio.Future[MagnetarError | None]
+    ) -> None:
         def on_done(error: MagnetarError | None) -> None:
             if isinstance(error, StoreUnavailable):
-                loop.call_later(RETRY_S, attempt)
+                result.get_loop().call_later(RETRY_S, self._try_to_acknowledge, positions, result)
             elif not result.done():
                 result.set_result(error)
 
-        self._track(result)
-        attempt()
+        if not result.done():
+            self._subscription.acknowledge(positions, None, on_done)
 
     def _track(self, result: asyncio.Future[MagnetarError | None]) -> None:
         self._acknowledging.add(result)

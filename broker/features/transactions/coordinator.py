@@ -36,6 +36,7 @@ from magnetar.errors import (
     TransactionError,
     TransactionNotFound,
 )
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 
 WAIT_S: Final = 3.0
@@ -330,6 +331,7 @@ class TransactionCoordinator:
             timer.cancel()
         for task in self._finishing.values():
             task.cancel()
+        free_when_unused(self)
 
 
 def check_timeout(timeout_ms: int, limit_ms: int) -> None:

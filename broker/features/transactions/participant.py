@@ -38,6 +38,7 @@ from magnetar.errors import (
     TransactionAborted,
     TransactionConflict,
 )
+from magnetar.runtime.cycles import free_when_unused
 
 
 class ParticipantHost(Protocol):
@@ -301,6 +302,7 @@ class Participant:
         for task in (self._resolving, *self._ending.values()):
             if task is not None:
                 task.cancel()
+        free_when_unused(self)
 
 
 def _entries_of(records: Sequence[AcknowledgementsPending]) -> int:

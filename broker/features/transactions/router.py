@@ -17,6 +17,7 @@ from broker.features.transactions.api import Action, Step, StepResult
 from broker.features.transactions.feature import Transactions
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, OperationTimeout
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 
@@ -68,6 +69,7 @@ class TransactionRouter:
                     results[topic] = await self._apply(step, TopicName.parse(topic))
                 except MagnetarError as error:
                     results[topic] = error
+                    free_when_unused(error)
 
         with suppress(TimeoutError):
             async with asyncio.timeout(_timeout_s(step)):

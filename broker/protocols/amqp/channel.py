@@ -14,6 +14,7 @@ from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import InvalidArgument, MagnetarError
+from magnetar.runtime.cycles import free_when_unused
 
 
 class Channel:
@@ -86,6 +87,7 @@ class Channel:
         self.is_closing = True
         self.publishing.close()
         self.consuming.close()
+        free_when_unused(self, self.publishing, self.consuming)
 
     async def _ignore(self, *_values: object) -> None:
         pass

@@ -26,8 +26,9 @@ from broker.service.administration.requests import AdministrationApi, AuditEntry
 from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
-from magnetar.errors import InvalidTopicName, TopicNotFound
+from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
 from tenants.acl_index import DESCRIBE
 
@@ -205,6 +206,8 @@ async def concurrently(
                 results[key] = await work(key)
             except FAILURES as error:
                 results[key] = error
+                if isinstance(error, MagnetarError):
+                    free_when_unused(error)
             if number % KEYS_PER_TURN == 0 and len(results) > MAX_CONCURRENT:
                 await yield_to_loop()
 

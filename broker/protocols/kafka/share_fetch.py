@@ -198,7 +198,7 @@ class ShareSessions:
             try:
                 topics[topic_id] = await self._topic(call, topic_id)
             except FAILURES as error:
-                topics[topic_id] = error
+                topics[topic_id] = error.with_traceback(None)
         found: dict[Key, ShareConsumer | Exception] = {}
         missing: dict[Key, TopicDescription] = {}
         for key in keys:

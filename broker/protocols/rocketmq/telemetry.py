@@ -20,6 +20,7 @@ from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument, TopicNotFound
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
 from metadata.levels import GROUP_POLICIES
@@ -117,6 +118,7 @@ class Telemetry:
             if reading.done():
                 reading.result()
         finally:
+            free_when_unused(*tasks)
             del self.streams[stream]
             if self._newest.get(caller.key) is stream:
                 del self._newest[caller.key]

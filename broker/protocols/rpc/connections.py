@@ -125,4 +125,4 @@ class StreamConnections:
 
 def _stop_watching(entry: _Entry | None) -> None:
     if entry is not None and entry.idle_watch is not None:
-        entry.idle_watch.closed = True
+        entry.idle_watch.close()

@@ -16,6 +16,7 @@ from broker.selector import parse_filter
 from broker.service.broker import Broker
 from magnetar.dead_letter import REDRIVE
 from magnetar.errors import InvalidFrame, MagnetarError
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 
 PROGRESS_INTERVAL_MS = 10_000
@@ -92,6 +93,7 @@ class RedriveService:
         finally:
             keeping_alive.cancel()
             working.cancel()
+            free_when_unused(working)
             await asyncio.gather(working, return_exceptions=True)
 
 

@@ -29,6 +29,7 @@ from magnetar.errors import (
     MagnetarError,
     Unauthorized,
 )
+from magnetar.runtime.cycles import free_when_unused
 
 if TYPE_CHECKING:
     from broker.topic.dispatch.dispatcher import Dispatcher
@@ -122,6 +123,7 @@ class ConsumerSession:
     """
 
     __slots__ = (
+        "__weakref__",
         "_deliver",
         "_ended",
         "_frame_bytes",
@@ -420,6 +422,7 @@ class ConsumerSession:
         """
         if not self.closed:
             self.closed = True
+            free_when_unused(self)
             self._outgoing.clear()
             if self.reports_begun or not counted:
                 self._subscription.dispatcher.outcomes.take_back_unused(
@@ -431,6 +434,7 @@ class ConsumerSession:
         """Handle a broken connection. The client may have crashed, or may reconnect."""
         if not self.closed:
             self.closed = True
+            free_when_unused(self)
             self._outgoing.clear()
             self._subscription.connection_lost(self)
 
@@ -444,6 +448,7 @@ class ConsumerSession:
         """End the session from the broker's side with an error."""
         if not self.closed:
             self.closed = True
+            free_when_unused(self)
             self._outgoing.clear()
             self.lost_access = isinstance(error, CredentialsEnded | Unauthorized)
             if isinstance(error, CredentialsEnded):

@@ -46,6 +46,7 @@ from magnetar.errors import (
 )
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.sending.producer_core import paced_size
 from magnetar.topic import TopicName
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
@@ -252,6 +253,7 @@ class ForwardQueue:
         self._closed = True
         if self._task is not None:
             self._task.cancel()
+        free_when_unused(self)
 
     async def _run(self) -> None:
         try:

@@ -24,6 +24,7 @@ from ledger.spill_store import SpilledLedger, SpillStore
 from magnetar.errors import LedgerClosed, LedgerError, LedgerFenced, LedgerNotFound, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord
 
 ENTRY_OVERHEAD_BYTES = 48
@@ -343,6 +344,7 @@ class MemoryLog(LogPositions):
             self._spilling.cancel()
         self._end()
         self._drop(len(self._record.ledgers))
+        free_when_unused(self)
 
     # --- reading
 

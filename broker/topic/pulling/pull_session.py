@@ -25,6 +25,7 @@ from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 
 Key = tuple[int, int]
 
@@ -117,6 +118,7 @@ class PullSession:
             self.own_filter.take_reserved()
         self._leases.clear()
         self._wake_caller(error)
+        free_when_unused(self)
 
     def _wake_caller(self, error: MagnetarError | None) -> None:
         if self._arrived is not None and not self._arrived.done():

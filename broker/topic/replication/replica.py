@@ -33,6 +33,7 @@ from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
@@ -270,6 +271,7 @@ async def until_first_ends(*work: Coroutine[object, object, None]) -> None:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         next(task for task in tasks if task.done()).result()
     finally:
+        free_when_unused(*tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

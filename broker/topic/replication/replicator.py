@@ -43,6 +43,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import EntryId
 from magnetar.links.backoff import Backoff
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 from tenants.policies import ReplicationStart
 
@@ -119,6 +120,7 @@ class Replicator:
 
     def stop(self) -> None:
         self._task.cancel()
+        free_when_unused(self)
 
     async def _run(self) -> None:
         try:  # what the peer has missed must not change once something was sent

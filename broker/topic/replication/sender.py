@@ -25,6 +25,7 @@ from ledger.offload.waiting import short_wait
 from magnetar.entry import parse_header
 from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
@@ -148,6 +149,7 @@ class Sender:
         finally:
             self._reader.close()
             self._order.close()
+            free_when_unused(self)
 
     async def _listen(self, link: ReplicationLink) -> None:
         confirmed = 0

@@ -93,6 +93,7 @@ from magnetar.errors import (
     SubscriptionNotFound,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
@@ -705,6 +706,7 @@ class Subscription:
         self.dead_letter_recovery.close()
         self.dispatcher.close()
         self._acknowledging.close()
+        free_when_unused(self, self.dispatcher, self.dispatcher.sender)
 
     def fail(self, error: MagnetarError) -> None:
         """Fail the pending acknowledgements with `error`."""

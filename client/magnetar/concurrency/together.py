@@ -19,7 +19,10 @@ async def all_done(work: Iterable[Awaitable[None]]) -> None:
     """Wait for all the awaitables to finish, then raise the first error, if any."""
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):
-            raise result
+            try:
+                raise result
+            finally:
+                del result  # its traceback has this frame
 
 
 async def for_each(

@@ -16,17 +16,20 @@ from collections import Counter
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, MemberDescriptorType
 from typing import Final
 
-from magnetar.runtime.clock import yield_to_loop
+from magnetar.runtime.clock import SystemClock, yield_to_loop
 
 FIRST_DELAY_S: Final = 0.02
-"""The time for cancelled tasks to end. It doubles whenever an object is still in use."""
+"""The time for cancelled tasks to end."""
+RETRY_DELAY_S: Final = 0.1
+RETRY_DELAY_PER_OBJECT_S: Final = 0.0002
+"""This keeps the repeated checks of objects that are still in use at a few percent of a core."""
 MAX_DELAY_S: Final = 30.0
-CLOSES_PER_GROUP: Final = 32
-OBJECTS_PER_TURN: Final = 2_000
+CLOSES_PER_GROUP: Final = 16
+OBJECTS_PER_TURN: Final = 1_000
 
 _RESUMABLE: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """Freeing one runs its `finally` blocks, so what it refers to counts as in use."""
@@ -34,6 +37,36 @@ _OWN_REFERENCES: Final = 2
 """Those of `_Group._objects` and of the argument of `getrefcount`."""
 
 _Ids = list[int]
+_Close = list[weakref.ref[object]]
+"""The objects of one call of `free_when_unused`."""
+
+
+class _Round:
+    """One check of some closes, in groups that are small enough for a short turn."""
+
+    def __init__(self, closed: Container[int], joints: Container[int] = ()) -> None:
+        self.closed = closed
+        self.joints = joints
+        """The objects that only closed ones referred to in the last round, but from several groups.
+
+        A group follows them, so that it gets the whole of a cycle that spans several closes.
+        """
+        self.next_joints = set[int]()
+        self.outer_references = Counter[int]()
+        """How often the groups refer to each object that is not their member."""
+        self.examined = set[int]()
+        """Keeps each of a topic's consumers from examining the topic again."""
+        self.used_objects = 0
+
+    async def run(self, closes: list[_Close]) -> list[_Close]:
+        """Free what is unused, and return the closes that still have an object."""
+        for first in range(0, len(closes), CLOSES_PER_GROUP):
+            group = _Group(self)
+            for reference in chain.from_iterable(closes[first : first + CLOSES_PER_GROUP]):
+                group.add(reference())
+            await group.free_unused()
+            await yield_to_loop()
+        return [close for close in closes if any(kept() is not None for kept in close)]
 
 
 class _Group:
@@ -42,11 +75,14 @@ class _Group:
     It works with ids, because a variable that holds an object would count as a use.
     """
 
-    def __init__(self, closed: Container[int], examined: set[int]) -> None:
-        self._closed = closed
-        self._examined = examined
+    def __init__(self, current: _Round) -> None:
+        self._round = current
+        self._closed = current.closed
+        self._examined = current.examined
         self._objects: dict[int, object] = {}
         self._members: dict[int, None] = {}
+        self._breakable: _Ids = []
+        """The members that are closed objects or errors."""
         self._references = Counter[int]()
         self._work = 0
 
@@ -57,38 +93,71 @@ class _Group:
 
     async def free_unused(self) -> None:
         await self._find_members()
+        self._find_joints()
+        found = len(self._members)
         await self._drop_used_members()
+        self._round.used_objects += found - len(self._members)
         # Other tasks have run meanwhile. Only this count, within one turn, is the proof.
-        self._references = Counter(self._referents(self._members))
-        if not any(map(self._has_other_references, self._members)):
-            for key in self._members:
-                unused = self._objects[key]
-                if key in self._closed:
-                    _delete_attributes(unused)
-                elif isinstance(unused, BaseException):
-                    unused.__traceback__ = None
+        if not self._is_unreachable():
+            self._members.clear()
+        unused = [self._objects[key] for key in self._breakable if key in self._members]
         self._objects.clear()
+        while unused:  # in the same turn, or a weak reference could yield an empty object
+            _drop_references(unused.pop())
+
+    def _is_unreachable(self) -> bool:
+        """Return whether all references to the members come from members."""
+        keys = [*self._members]
+        get = self._objects.__getitem__
+        others = -_OWN_REFERENCES * len(keys)
+        for first in range(0, len(keys), OBJECTS_PER_TURN):  # so that other threads can run
+            part = keys[first : first + OBJECTS_PER_TURN]
+            others += sum(map(sys.getrefcount, map(get, part)))
+            referents = map(id, filter(gc.is_tracked, gc.get_referents(*map(get, part))))
+            others -= sum(map(self._members.__contains__, referents))
+            del referents
+        return others == 0
 
     async def _find_members(self) -> None:
         pending = [*self._members]
         while pending:
-            referents = self._referents(await self._take(pending))
+            taken = await self._take(pending)
+            self._breakable += [
+                key
+                for key in taken
+                if key in self._closed or issubclass(type(self._objects[key]), BaseException)
+            ]
+            referents = self._referents(taken)
             self._references.update(referents)
             for key in dict.fromkeys(referents):
                 if key not in self._members and self._belongs(key):
                     self._members[key] = None
                     pending.append(key)
-        self._examined.update(filter(self._closed.__contains__, self._members))
+        self._examined.update(filter(self._closed.__contains__, self._breakable))
+
+    def _find_joints(self) -> None:
+        outer = self._round.outer_references
+        for key in filterfalse(self._members.__contains__, self._references):
+            outer[key] += self._references[key]
+            if outer[key] >= sys.getrefcount(self._objects[key]) - _OWN_REFERENCES:
+                self._round.next_joints.add(key)
 
     def _belongs(self, key: int) -> bool:
         if key in self._closed:
             return key not in self._examined
-        if self._has_other_references(key):
-            return _may_have_traceback(self._objects[key])
-        return type(self._objects[key]) not in _RESUMABLE
+        if type(self._objects[key]) in _RESUMABLE:
+            return False
+        if key in self._round.joints and key not in self._examined:
+            self._examined.add(key)
+            self._round.next_joints.add(key)
+            return True
+        return not self._has_other_references(key) or _may_have_traceback(self._objects[key])
 
     async def _drop_used_members(self) -> None:
-        pending = [*filter(self._has_other_references, self._members)]
+        unchecked = [*self._members]
+        pending: _Ids = []
+        while unchecked:
+            pending += filter(self._has_other_references, await self._take(unchecked))
         for key in pending:
             del self._members[key]
         while pending:
@@ -121,6 +190,13 @@ def _may_have_traceback(value: object) -> bool:
     return isinstance(value, BaseException) or (isinstance(value, asyncio.Future) and value.done())
 
 
+def _drop_references(unused: object) -> None:
+    if isinstance(unused, BaseException):
+        unused.__traceback__ = None
+    elif not isinstance(unused, asyncio.Future):
+        _delete_attributes(unused)
+
+
 def _delete_attributes(closed: object) -> None:
     getattr(closed, "__dict__", {}).clear()
     for kind in type(closed).__mro__:
@@ -134,41 +210,50 @@ class _CycleBreaker:
     """Watches the closed objects that are still in memory, without keeping them there."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._clock = SystemClock()
         self._closed: dict[int, weakref.ref[object]] = {}
-        self._waiting: dict[float, list[list[weakref.ref[object]]]] = {}
-        """The objects of each close, by the delay of their next check."""
-        self._due = asyncio.Queue[float]()
+        self._new: list[_Close] = []
+        self._in_use: list[_Close] = []
+        self._has_new = asyncio.Event()
+        self._has_more_in_use = asyncio.Event()
 
     def add(self, objects: Iterable[object]) -> None:
         added = {
             id(closed): weakref.ref(closed, partial(self._closed.pop, id(closed)))
             for closed in objects
-            if closed is not None and id(closed) not in self._closed
+            if id(closed) not in self._closed
         }
         self._closed |= added
-        self._check_later(added.values(), FIRST_DELAY_S)
+        self._new.append([*added.values()])
+        self._has_new.set()
 
-    def _check_later(self, references: Iterable[weakref.ref[object]], delay_s: float) -> None:
-        if remaining := [reference for reference in references if reference() is not None]:
-            if delay_s not in self._waiting:
-                self._loop.call_later(delay_s, self._due.put_nowait, delay_s)
-            self._waiting.setdefault(delay_s, []).append(remaining)
-
-    async def run(self) -> None:
+    async def check_new(self) -> None:
         while True:
-            delay_s = await self._due.get()
-            closes = self._waiting.pop(delay_s)
-            examined = set[int]()  # or else each of a topic's consumers would examine the topic
-            for first in range(0, len(closes), CLOSES_PER_GROUP):
-                together = closes[first : first + CLOSES_PER_GROUP]
-                group = _Group(self._closed, examined)
-                for reference in chain.from_iterable(together):
-                    group.add(reference())
-                await group.free_unused()
-                for references in together:
-                    self._check_later(references, min(2 * delay_s, MAX_DELAY_S))
-                await yield_to_loop()
+            await self._has_new.wait()
+            await self._clock.sleep(FIRST_DELAY_S)
+            self._has_new.clear()
+            closes = self._new
+            self._new = []
+            if in_use := await _Round(self._closed).run(closes):
+                self._in_use += in_use
+                self._has_more_in_use.set()
+
+    async def check_again(self) -> None:
+        last = _Round(self._closed)
+        backoff_s = RETRY_DELAY_S
+        while True:
+            backoff_s = min(2 * backoff_s, MAX_DELAY_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff_s if self._in_use else None):
+                    await self._has_more_in_use.wait()
+                backoff_s = RETRY_DELAY_S
+            delay_s = RETRY_DELAY_S + last.used_objects * RETRY_DELAY_PER_OBJECT_S
+            await self._clock.sleep(min(delay_s, MAX_DELAY_S))
+            self._has_more_in_use.clear()
+            closes = self._in_use
+            self._in_use = []
+            last = _Round(self._closed, last.next_joints)
+            self._in_use[:0] = await last.run(closes)
 
 
 _breakers: Final[list[_CycleBreaker]] = []
@@ -177,7 +262,9 @@ _breakers: Final[list[_CycleBreaker]] = []
 def free_when_unused(*closed: object) -> None:
     """Free these objects as soon as only closed objects refer to them. Until then, they work.
 
-    Name at least one object of each cycle. They must allow weak references, and None is skipped.
+    Name at least one object of each cycle. For a cycle through a traceback, that can be the error
+    or its task. The objects must allow weak references.
+
     Outside `breaking_cycles`, as in the simulator, this does nothing.
     """
     if _breakers:
@@ -188,10 +275,12 @@ def free_when_unused(*closed: object) -> None:
 def breaking_cycles() -> Iterator[None]:
     """Serve the process's calls of `free_when_unused`, which must come from the running loop."""
     breaker = _CycleBreaker()
-    task = asyncio.create_task(breaker.run(), name="breaking cycles")
+    checks = breaker.check_new(), breaker.check_again()
+    tasks = [asyncio.create_task(check, name="breaking cycles") for check in checks]
     _breakers.append(breaker)
     try:
         yield
     finally:
         _breakers.remove(breaker)
-        task.cancel()
+        for task in tasks:
+            task.cancel()

@@ -9,6 +9,7 @@ from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.events_pb2 import Event, Events
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.state.journal import RemoteConnection
+from magnetar.runtime.cycles import free_when_unused
 
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator
@@ -58,6 +59,7 @@ class BrokerLink:
         """Suspend the link's connections. Their broker may resume them, or their clients return."""
         coordinator = self._coordinator
         del coordinator.links[self]
+        free_when_unused(self)
         if coordinator.is_closed:
             return
         lost = Event(kind=Event.DISCONNECT, reason=Reason.UNSPECIFIED_ERROR, may_return=True)

@@ -1,0 +1,21 @@
+"""A topic that is joined to `amq.topic` is freed while the cycle collector is off."""
+
+from __future__ import annotations
+
+from broker.features.mqtt_exchange.forwarder import Forwarder
+from magnetar.runtime.cycles import breaking_cycles
+from tests.broker.protocols.mqtt.test_exchange import short_leases, worker
+from tests.broker.test_freeing import TOPICS, assert_freed, no_collector, watch
+
+__all__ = ["no_collector", "short_leases", "worker"]
+
+
+async def test_a_joined_topic_is_freed(empty_cluster, worker):
+    with breaking_cycles():
+        await (await empty_cluster.client()).publish("a/b", b"x", qos=1)
+        assert watch(Forwarder)
+        watched = watch(*TOPICS, Forwarder)
+
+        await empty_cluster.nodes[0].broker.registry.unload_all()
+
+        await assert_freed(watched)
