@@ -53,26 +53,46 @@ class Part:
     """The share of each server of the tier."""
     settle_s: int
     """The time from the readiness of new servers to the measurement."""
+    pending_batches: tuple[int, ...]
+    """Each topic's unconfirmed batches, for each number of servers.
+
+    They grow with the bookies, so that each bookie has the same queue, and thus equally large
+    commits. They do not grow with the brokers, which would save work by grouping them.
+    """
+    batch_messages: int = 120
     topics: int = 48
-    batch_messages: int = 64
-    pending_batches: int = 1
     ensemble_size: int = 3
 
     def names(self, cluster: LimitedCluster) -> tuple[str, ...]:
         return cluster.broker_names if self.tier == "broker" else cluster.bookie_names
 
 
-_BOOKIES: Final = Part("Bookies, 48 topics", "bookie", servers=(3, 6), cores=0.04, settle_s=10)
 PARTS: Final = {
-    "brokers": Part("Brokers, 48 topics", "broker", servers=(1, 2, 4), cores=0.1, settle_s=30),
-    "bookies": replace(_BOOKIES, batch_messages=120, pending_batches=2),
-    "striped": replace(
-        _BOOKIES,
-        title="Bookies, one striped topic",
+    "brokers": Part(
+        "Brokers, 48 topics",
+        tier="broker",
+        servers=(1, 2, 4),
+        cores=0.1,
+        settle_s=30,
+        pending_batches=(1, 1, 1),
+        batch_messages=64,
+    ),
+    "bookies": Part(
+        "Bookies, 48 topics",
+        tier="bookie",
+        servers=(3, 6),
+        cores=0.04,
+        settle_s=10,
+        pending_batches=(2, 4),
+    ),
+    "striped": Part(
+        "Bookies, one striped topic",
+        tier="bookie",
+        servers=(3, 6),
+        cores=0.04,
         settle_s=5,
+        pending_batches=(56, 112),
         topics=1,
-        batch_messages=120,
-        pending_batches=96,
         ensemble_size=6,
     ),
 }
@@ -118,11 +138,12 @@ async def _round(cluster: LimitedCluster, part: Part, seconds: float) -> dict[st
         await load.open(part.topics)
         cluster.limit_cpu(part.names(cluster), part.cores)
         async with in_background(load.consume()):
-            async with in_background(load.saturate(pending_batches=part.pending_batches)):
+            async with in_background(load.saturate(pending_batches=part.pending_batches[0])):
                 await asyncio.sleep(WARM_UP_S)
                 steps = [await _sample(cluster, load, part, seconds)]
                 before = await _message_ledgers(cluster)
-                for count in part.servers[1:]:
+            for count, pending in zip(part.servers[1:], part.pending_batches[1:], strict=True):
+                async with in_background(load.saturate(pending_batches=pending)):
                     progress(f"growing to {count} {part.tier}s")
                     await asyncio.to_thread(add, count - len(part.names(cluster)))
                     cluster.limit_cpu(part.names(cluster), part.cores)

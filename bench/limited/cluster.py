@@ -9,13 +9,16 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from bench.limited.control_groups import ControlGroups
 from bench.peers.servers import start_zookeeper
 from bench.percentiles import Figures
 from bench.profile import processor_s
-from demo.cluster import ROOT, ProcessCluster
+from demo.cluster import READY, ROOT, ProcessCluster
+
+READY_LIMIT_S: Final = 120
+"""Servers start while the load keeps the machine busy."""
 
 
 class LimitedCluster(ProcessCluster):
@@ -30,6 +33,10 @@ class LimitedCluster(ProcessCluster):
         if self._broker_memory_bytes and name in self.broker_names:
             command = self.groups.with_memory_limit(name, self._broker_memory_bytes, command)
         super()._launch(name, command)
+
+    def _await(self, names: Sequence[str]) -> None:
+        for name in names:
+            self.children[name].wait_until_ready(READY, READY_LIMIT_S)
 
     def limit_cpu(self, names: Sequence[str], cores: float | None) -> None:
         """Give each of these servers this share of a core. None lifts the limit."""
