@@ -114,7 +114,7 @@ class LogFiles:
     def __getitem__(self, file_id: FileId) -> AppendFile:
         return self._open[file_id]
 
-    def __contains__(self, file_id: FileId) -> bool:
+    def __contains__(self, file_id: object) -> bool:
         return file_id in self._open
 
     def total_bytes(self) -> int:
