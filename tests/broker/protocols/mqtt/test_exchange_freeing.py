@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from broker.features.mqtt_exchange.forwarder import Forwarder
 from magnetar.runtime.cycles import breaking_cycles
 from tests.broker.protocols.mqtt.test_exchange import short_leases, worker
@@ -10,12 +12,18 @@ from tests.broker.test_freeing import TOPICS, assert_freed, no_collector, watch
 __all__ = ["no_collector", "short_leases", "worker"]
 
 
-async def test_a_joined_topic_is_freed(empty_cluster, worker):
+@pytest.fixture(autouse=True)
+async def breaker():
     with breaking_cycles():
-        await (await empty_cluster.client()).publish("a/b", b"x", qos=1)
-        assert watch(Forwarder)
-        watched = watch(*TOPICS, Forwarder)
+        yield
 
-        await empty_cluster.nodes[0].broker.registry.unload_all()
 
-        await assert_freed(watched)
+@pytest.mark.extended
+async def test_a_joined_topic_is_freed(empty_cluster, worker):
+    await (await empty_cluster.client()).publish("a/b", b"x", qos=1)
+    assert watch(Forwarder)
+    watched = watch(*TOPICS, Forwarder)
+
+    await empty_cluster.nodes[0].broker.registry.unload_all()
+
+    await assert_freed(watched)
