@@ -73,11 +73,11 @@ async def slow_bookies(trial: Trial, client: Client) -> None:
         for child in children:
             child.signal(signal.SIGUSR1)
         await asyncio.sleep(trial.seconds)
+        trial.figures |= counts()
         for child in children:
             trial.check(child.alive, f"the {child.name} ended: {child.log_end(300)}")
     rate_file.unlink()
     trial.status = str
-    trial.figures |= counts()
     confirmed_bytes = sum(trial.figures["confirmed"].values()) * MESSAGE_BYTES
     share = confirmed_bytes / trial.seconds / DISK_BYTES_PER_S
     trial.figures["confirmed_share_of_disk_rate"] = round(share, 2)
