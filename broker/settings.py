@@ -656,7 +656,7 @@ class BalanceLimits:
         10.0, 0, 3_600, "How long a stopping broker hands topics over before it closes the rest."
     )
     max_concurrent_moves: int = setting(
-        32, 1, 1_000, "Maximum number of topics that a draining broker moves at a time."
+        32, 1, 1_000, "Maximum number of topics that a drain or the leader moves at a time."
     )
     call_timeout_s: float = setting(
         2.0, 0.1, 600, "Timeout for another broker to report its load or to prepare for a topic."
