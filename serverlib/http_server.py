@@ -23,6 +23,8 @@ HEALTH_CHECKS: Final = ("/healthz", "/readyz")
 
 These pages reveal no secret, and many probes cannot use TLS.
 """
+READ_BUFFER_BYTES: Final = 32 << 10
+"""aiohttp stops reading a body that nobody has asked for at twice this size."""
 MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 
 
@@ -127,7 +129,12 @@ def admin_runner(application: web.Application) -> web.AppRunner:
 
     Pass the result to `open_admin_port`.
     """
-    return web.AppRunner(application, access_log=None, max_field_size=MAX_HEADER_BYTES)
+    return web.AppRunner(
+        application,
+        access_log=None,
+        max_field_size=MAX_HEADER_BYTES,
+        read_bufsize=READ_BUFFER_BYTES,
+    )
 
 
 async def open_admin_port(

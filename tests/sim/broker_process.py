@@ -185,7 +185,7 @@ class ClientConnection:
         self._producer: ProducerSession | None = None
         self._consumer: ConsumerSession | None = None
         self._onward: Side | None = None
-        self._waiting: list[Any] = []
+        self._unpublished: list[Any] = []
         self._closed = False
         self._task: asyncio.Task[None] | None = None
         self._changes: set[asyncio.Task[None]] = set()
@@ -199,7 +199,7 @@ class ClientConnection:
             case messages.PeerCall():
                 self._start(self._serve_peer_call(message))
             case messages.ChangeSchedule():
-                self._change(message)
+                self._spawn(self._changed(message))
             case messages.OpenProducer() | messages.Subscribe():
                 self._start(self._relay(message) if message.relay else self._open(message))
             case messages.Close():
@@ -215,6 +215,12 @@ class ClientConnection:
     def _take(self, message: Any) -> None:
         match message:
             case messages.Publish() if self._producer is not None:
+                has_budget = self._process.world.config.memory_budget_bytes
+                if self._unpublished or (has_budget and self._producer.congested):
+                    if not self._unpublished:
+                        self._spawn(self._guard(self._publish_waiting(self._producer)))
+                    self._unpublished.append(message)
+                    return
                 try:
                     for batch in message.batches:
                         self._producer.publish(batch)
@@ -240,6 +246,12 @@ class ClientConnection:
                     message.positions, message.delay_ms, counted=message.counted
                 )
 
+    async def _publish_waiting(self, producer: ProducerSession) -> None:
+        while self._unpublished:
+            await producer.ready()
+            for batch in self._unpublished.pop(0).batches:
+                producer.publish(batch)
+
     def _deliver(self, found: list[Delivery]) -> None:
         if self._consumer is not None:
             self._process.world.watch.delivered(self._consumer, found)
@@ -248,9 +260,9 @@ class ClientConnection:
     def _done(self, request_id: int) -> Callable[[MagnetarError | None], None]:
         return lambda error: self._link.send_object(messages.Done(request_id, error))
 
-    def _change(self, request: messages.ChangeSchedule) -> None:
-        """Start a schedule request in its own task, which ends with the link as a real RPC does."""
-        task = asyncio.ensure_future(self._changed(request))
+    def _spawn(self, work: Any) -> None:
+        """Start a task that ends with the link, as a real RPC does."""
+        task = asyncio.ensure_future(work)
         self._changes.add(task)
         task.add_done_callback(self._changes.discard)
 

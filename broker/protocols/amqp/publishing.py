@@ -124,6 +124,7 @@ class Publishing:
                 raise Refusal(Code.FRAME_ERROR, "the body exceeds the size in its content header")
         if not incoming.missing_bytes:
             self.incoming, body = None, b"".join(incoming.parts)
+            incoming.parts.clear()  # the message may have to wait
             message = Message(incoming.exchange, incoming.routing_key, incoming.properties, body)
             if self._client.broker.access.on:
                 await self._authorize(message)

@@ -1,4 +1,4 @@
-"""One client's connection. It has a task only while it logs in, so that an idle one is small."""
+"""One client's connection. It has a task only while it waits, so that an idle one is small."""
 
 from __future__ import annotations
 
@@ -43,6 +43,8 @@ from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 MAX_CONNECT_BYTES: Final = 160 << 10
 MAX_PENDING_BYTES: Final = 512 << 10
 """The credit for requests without a response, beyond which the socket is not read."""
+MIN_PENDING_BYTES: Final = 32 << 10
+"""The credit that a connection has even if the broker's memory budget is used up."""
 REQUEST_OVERHEAD_BYTES: Final = 512
 CREDIT_STEP_BYTES: Final = 64 << 10
 MAX_UNREAD_BYTES: Final = MAX_MESSAGE_SIZE_BYTES + (8 << 20)
@@ -73,6 +75,8 @@ class MqttConnection(asyncio.Protocol):
         self._outgoing = WriteBuffer(self._send_packets)
         self._websocket: WebSocket | None = None
         self._logging_in: asyncio.Task[None] | None = None
+        self._memory_wait: asyncio.Task[None] | None = None
+        self._has_turn = False
         self._link: MqttLink | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
         self._connack: Properties = {}
@@ -139,6 +143,8 @@ class MqttConnection(asyncio.Protocol):
             return
         self.closed = True
         self._pending.set(0)
+        if self._memory_wait is not None:
+            self._memory_wait.cancel()
         self._broker.connections.remove(self._entry)
         if self._logging_in is not None:
             self._logging_in.cancel()
@@ -192,24 +198,44 @@ class MqttConnection(asyncio.Protocol):
                         Reason.PACKET_TOO_LARGE,
                         f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
                     )
+                is_large = self._pending.size_bytes + end - at > MIN_PENDING_BYTES
+                if is_large and self._lacks_memory(received[at]):
+                    break
                 if end > len(received) or self._has_postponed:
                     break
+                self._has_turn = False
                 self._handle(received[at], bytes(received[found[1] : end]))
                 at = end
         except MagnetarError as error:
             self.end(error)
         del received[:at]
-        is_waiting = self._logging_in or self._has_postponed
+        is_waiting = self._logging_in or self._has_postponed or self._memory_wait
         if self._websocket is not None and self._websocket.is_closed and not is_waiting:
             self._leave(_lost())
         self.resume()
+
+    def _lacks_memory(self, first_byte: int) -> bool:
+        """Return whether the next packet must wait for the memory budget, and start that wait."""
+        is_publish = first_byte >> 4 == Event.PUBLISH and self._is_accepted
+        if not is_publish or self._has_turn or self._pending.has_room:
+            return False
+        if self._memory_wait is None:
+            self._memory_wait = asyncio.create_task(self._wait_for_memory(), name="MQTT publish")
+        return True
+
+    async def _wait_for_memory(self) -> None:
+        topic = self._login.topic
+        await self._pending.share.wait_for_turn(topic.tenant, topic.full)
+        self._memory_wait = None
+        self._has_turn = True
+        self._handle_packets()
 
     def resume(self) -> None:
         """Pause or resume reading, according to the credit."""
         must_wait = (
             (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))
             or self._pending.size_bytes >= MAX_PENDING_BYTES
-            or self._pending.is_full
+            or self._memory_wait is not None
             or (self._link is not None and not self._link.has_room(self))
         )
         if self._has_postponed and not must_wait:
@@ -340,7 +366,7 @@ class MqttConnection(asyncio.Protocol):
         entry, (principal, topic, _) = self._entry, self._login
         entry.tenant, entry.client_key = topic.tenant, (principal.role, topic.full, client_id)
         entry.namespace = f"{topic.tenant}/{topic.namespace}"
-        self._pending.tenant = topic.tenant
+        self._pending = Account(self._broker.memory.mqtt, topic.tenant, topic.full)
         entry.describe_client(client_id=client_id)
         self._broker.connections.admit(entry, principal, topic.tenant)
         self._traffic: TenantUse = principal.traffic(topic.full)

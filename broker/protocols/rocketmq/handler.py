@@ -22,6 +22,7 @@ MAX_REQUEST_BYTES: Final = 16 << 20
 _OPTIONS: Final = dict(SERVER_OPTIONS) | {
     "grpc.max_receive_message_length": MAX_REQUEST_BYTES,
     "grpc.http2.lookahead_bytes": 64 << 10,  # what a call can send before it is authenticated
+    "grpc.http2.bdp_probe": 0,  # or gRPC raises that to 4 MiB
 }
 
 _log = logging.getLogger(__name__)

@@ -24,11 +24,15 @@ from broker.protocols.rocketmq.producing import Producing
 from broker.protocols.rocketmq.renewals import Renewals
 from broker.protocols.rocketmq.routes import Routes
 from broker.protocols.rocketmq.telemetry import Telemetry
+from magnetar.concurrency.soft_limit import SoftLimit
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 
 SERVICE: Final = "apache.rocketmq.v2.MessagingService"
 MAX_CONTROL_BYTES: Final = 1 << 20
 """The size limit of all requests but SendMessage."""
+CONCURRENT_READS: Final = 64
+"""How many SendMessage requests are read at a time. Their size is known only afterwards."""
+SLOW_READ_S: Final = 1.0
 UNSUPPORTED: Final = (
     "PullMessage",
     "UpdateOffset",
@@ -53,6 +57,7 @@ class Service:
         self._broker = context.broker
         self.telemetry = Telemetry(context.broker)
         self.renewals = Renewals(context.gateway)
+        self._reads = SoftLimit(CONCURRENT_READS, SLOW_READ_S)
         self._routes = Routes(context.broker)
         self._producing = Producing(context, self.telemetry)
         self._consuming = Consuming(context, self.renewals)
@@ -64,7 +69,7 @@ class Service:
         methods: dict[str, Method] = {
             "QueryRoute": unary(pb.QueryRouteRequest, routes.route),
             "QueryAssignment": unary(pb.QueryAssignmentRequest, routes.assignment),
-            "SendMessage": unary(pb.SendMessageRequest, producing.send),
+            "SendMessage": self._send,
             "RecallMessage": unary(pb.RecallMessageRequest, producing.recall),
             "EndTransaction": unary(pb.EndTransactionRequest, producing.end_transaction),
             "ReceiveMessage": self._receive,
@@ -130,6 +135,11 @@ class Service:
         if request is None:
             raise InvalidFrame(f"the call has no request; send one {kind.__name__}")
         return request
+
+    async def _send(self, caller: Caller, context: Any) -> Message:
+        async with self._reads.permit():
+            request = await self._request(pb.SendMessageRequest, context)
+        return await self._producing.send(caller, request)
 
     async def _receive(self, caller: Caller, context: Any) -> Message:
         request = await self._request(pb.ReceiveMessageRequest, context)

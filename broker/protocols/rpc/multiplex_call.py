@@ -167,6 +167,8 @@ class MultiplexCall:
                 " replies unread; read the replies"
             )
         stream = self._multiplexer.add(opening.stream_id)
+        if opening.accepts_window_reduction and opening.method == "Produce":
+            stream.reduce_window()
         request = request_id.given_or_new(opening.request_id, self._random)
         context = SubstreamContext(
             self._context, self._multiplexer, stream, opening.authorization, self._unsent

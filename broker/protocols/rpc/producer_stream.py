@@ -126,6 +126,7 @@ class ProducerStream:
         if isinstance(frames, Substream):
             frames.set_handler(partial(self._publish_at_once, session, waiting))
             frames.keep = waiting.keep
+            frames.wanted_window = waiting.window_bytes
         async for frame in frames:
             size_bytes = len(frame)
             batches, is_closing = _read_frame(session, frame)

@@ -23,6 +23,8 @@ from broker.service.gateway.values import (
     Received,
     ReceiveOptions,
 )
+from broker.topic.memory.budget import REQUEST_COPIES
+from broker.topic.memory.share import Account
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.subscription_name import check_name
 from broker.topic.subscriptions.subscription_options import dead_letter_name
@@ -61,7 +63,7 @@ class Gateway:
         self._request_shares = ByteBudget(self.limits.max_requests)
         self._request_ended = Waiters()
         self._stopping = False
-        self._reading = broker.memory.http_bodies
+        self._reading = ByteBudget(self.limits.pending_bytes)
         self.requests_total = self.failed_requests_total = 0
 
     @asynccontextmanager
@@ -92,6 +94,7 @@ class Gateway:
                     with self._request_shares.holding(name.tenant, 1):
                         yield request
                 finally:
+                    request.memory.set(0)
                     self._requests.remove(request)
                     self._request_ended.wake()
         except Exception as error:
@@ -112,8 +115,8 @@ class Gateway:
         if not self._reading.has_room(tenant, (), size_bytes):
             raise Overloaded(
                 f"too many large requests of tenant {tenant} are arriving (its share of"
-                f" {self._reading.limit_bytes:,} bytes per broker; setting gateway.pending_bytes,"
-                " within memory_budget_bytes); retry later, or use another broker"
+                f" {self.limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
+                " retry later, or use another broker"
             )
         with self._reading.holding(tenant, size_bytes):
             yield
@@ -162,6 +165,7 @@ class GatewayRequest:
         timeout: asyncio.Timeout,
     ) -> None:
         self._gateway = gateway
+        self.memory = Account(gateway.broker.memory.gateway, topic.tenant, topic.full)
         self._broker = gateway.broker
         self._principal = principal
         self._operation = operation
@@ -177,6 +181,29 @@ class GatewayRequest:
         if not self._timeout.expired():
             self._timeout.reschedule(asyncio.get_running_loop().time() + seconds)
 
+    async def reserve(self, size_bytes: int, *, is_read: bool) -> None:
+        """Wait until the memory budget has room for a publish of this size. Raises Overloaded.
+
+        A handler that knows the size should call this before it reads the messages.
+        """
+        needed_bytes = size_bytes * REQUEST_COPIES
+        if self.memory.size_bytes or self.memory.has_room:
+            self.memory.set(needed_bytes)
+            return
+        topic = self._topic
+        queued = Account(self._broker.memory.gateway_queue, topic.tenant, topic.full)
+        if not queued.has_room:
+            raise Overloaded(
+                f"too many requests already wait to be stored in {topic.full} or its tenant's other"
+                " topics (setting memory_budget_bytes); retry later, or use another broker"
+            )
+        queued.set(needed_bytes if is_read else size_bytes)
+        try:
+            async with self.memory.share.claim(topic.tenant, topic.full, needed_bytes):
+                self.memory.set(needed_bytes)
+        finally:
+            queued.set(0)
+
     async def publish(self, request: PublishRequest) -> list[Published]:
         """Publish messages in their order, and wait until all are durable."""
         assert self._operation == PRODUCE
@@ -184,6 +211,7 @@ class GatewayRequest:
             raise NotOwner(f"{self._topic.full}: {standby}")
         await self._broker.authorize_creation(self._principal, self._topic)
         policies = await self._broker.resolver.resolve(self._topic)
+        await self.reserve(sum(len(message.content) for message in request.messages), is_read=True)
         return await self._gateway.producers.publish(self._topic, policies, request)
 
     async def receive(

@@ -69,7 +69,7 @@ class Producers:
         new_client: Callable[[], Client],
         clock: Clock,
         limits: GatewayLimits,
-        pending: ByteBudget,
+        memory: ByteBudget,
     ) -> None:
         self._new_client = new_client
         self._clock = clock
@@ -79,7 +79,8 @@ class Producers:
         self._slot_shares = ByteBudget(limits.max_producers)
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
-        self.pending = pending
+        self._memory = memory
+        self.pending = ByteBudget(limits.pending_bytes)
         """Counts the messages that wait for a producer or for their receipts."""
 
     async def publish(
@@ -196,8 +197,8 @@ class Producers:
                 )
             raise Overloaded(
                 f"too many messages of tenant {tenant} wait to be stored (its share of"
-                f" {pending.limit_bytes:,} bytes per broker; setting gateway.pending_bytes,"
-                " within memory_budget_bytes); retry later, or use another broker"
+                f" {self._limits.pending_bytes:,} bytes per broker; setting gateway.pending_bytes);"
+                " retry later, or use another broker"
             )
         pending.take(tenant, names, size_bytes)
         try:
@@ -220,6 +221,7 @@ class Producers:
                     slot.next_sequence_id = first + index + 1
                 tickets.append(producer.send(**message._asdict()))
                 self.pending.take(topic.tenant, [topic.full], size)
+                self._memory.take(topic.tenant, [topic.full], size)
                 tickets[-1].add_done_callback(partial(self._settled, topic, size))
         except MagnetarError as error:
             failure = error
@@ -245,6 +247,7 @@ class Producers:
 
     def _settled(self, topic: TopicName, size_bytes: int, ticket: Ticket) -> None:
         self.pending.release(topic.tenant, [topic.full], size_bytes)
+        self._memory.release(topic.tenant, [topic.full], size_bytes)
         if ticket.error is not None:
             with suppress(MagnetarError):
                 ticket.result()  # or the producer keeps the error for a caller that may be gone

@@ -13,8 +13,11 @@ from broker.settings import BrokerSettings
 from broker.topic.memory.read_ahead import ReadAhead
 from broker.topic.memory.share import MemoryShare
 from broker.topic.rates.byte_budget import TOPIC_SHARE
+from magnetar.setting import values_of
 
 DEFAULT_BUDGET_BYTES: Final = 512 << 20
+REQUEST_COPIES: Final = 3
+"""A request to the gateway holds its messages as they were received, parsed and converted."""
 SOCKET_READ_AHEAD_BYTES: Final = 1 << 20
 MIN_SOCKET_READ_AHEAD_BYTES: Final = 64 << 10
 
@@ -25,36 +28,64 @@ class BrokerMemory:
     def __init__(self, settings: BrokerSettings) -> None:
         limits = settings.limits
         self.budget_bytes = budget = limits.memory_budget_bytes or DEFAULT_BUDGET_BYTES
-        self._explicit_keys = settings.explicit_keys
+        explicit = {
+            key: int(value) for key, value in values_of(settings) if key in settings.explicit_keys
+        }
         self._shares: dict[str, MemoryShare] = {}
         self._counted: dict[str, Callable[[], int]] = {}
 
         self.tail_cache_bytes = limits.tail_cache_bytes
-        if "tail_cache_bytes" not in self._explicit_keys:
+        if "tail_cache_bytes" not in explicit:
             self.tail_cache_bytes = min(limits.tail_cache_bytes, budget // 8)
 
-        max_write_bytes = budget // 4
-        if "pending_publish_bytes" in self._explicit_keys:
-            max_write_bytes = max(max_write_bytes, TOPIC_SHARE * limits.pending_publish_bytes)
-        min_write_bytes = max_write_bytes if max_write_bytes > budget // 4 else budget // 16
-        self.writes = self._share("writes", min_bytes=min_write_bytes, max_bytes=max_write_bytes)
+        self.writes = self._share(
+            "writes",
+            min_bytes=budget // 16,
+            max_bytes=budget // 8,
+            needed_bytes=TOPIC_SHARE * explicit.get("pending_publish_bytes", 0),
+        )
         """The batches of all ports that are being written to bookies."""
-        self.waiting = self._share("waiting_batches", min_bytes=budget // 32, max_bytes=budget // 4)
+        self.waiting = self._share(
+            "waiting_batches",
+            min_bytes=budget // 16,
+            max_bytes=budget // 4,
+            needed_bytes=2 * explicit.get("pulsar.pending_bytes", 0),
+        )
         """The batches of the SDK, of Pulsar's clients and of peers that wait for their topics."""
         self.kafka = self._share("kafka_requests", min_bytes=budget // 64, max_bytes=budget // 8)
-        self.mqtt = self._share("mqtt_requests", min_bytes=budget // 64, max_bytes=budget // 8)
+        self.mqtt = self._share("mqtt_requests", min_bytes=budget // 64, max_bytes=budget // 16)
+        self.exchanges = self._share(
+            "exchanges",
+            min_bytes=budget // 64,
+            max_bytes=min(settings.exchanges.pending_bytes, budget // 4),
+            needed_bytes=explicit.get("exchanges.pending_bytes", 0),
+        )
+        self.gateway = self._share(
+            "gateway_requests",
+            min_bytes=budget // 16,
+            max_bytes=budget // 4,
+            needed_bytes=(REQUEST_COPIES + 1) * explicit.get("gateway.pending_bytes", 0),
+        )
+        self.gateway_queue = self._share(
+            "waiting_gateway_requests",
+            min_bytes=budget // 64,
+            max_bytes=min(settings.gateway.pending_bytes, budget // 2),
+        )
+        self.forwarding = self._share(
+            "forwarding",
+            min_bytes=budget // 64,
+            max_bytes=min(limits.forwarding_bytes, budget // 8),
+            needed_bytes=explicit.get("forwarding_bytes", 0),
+        )
         self.deliveries = self._share("deliveries", min_bytes=budget // 32, max_bytes=budget // 8)
         """The deliveries that clients' connections have not taken yet."""
-        reads = self._share("read_ahead", min_bytes=budget // 16, max_bytes=budget // 4)
-        self.read_ahead = ReadAhead(reads, limits.read_ahead_bytes)
-
-        gateway_bytes = settings.gateway.pending_bytes
-        self.http_bodies = self._limited("http_bodies", "gateway.pending_bytes", gateway_bytes)
-        self.gateway = self._limited("gateway", "gateway.pending_bytes", gateway_bytes)
-        self.exchanges = self._limited(
-            "exchanges", "exchanges.pending_bytes", settings.exchanges.pending_bytes
+        reads = self._share(
+            "read_ahead",
+            min_bytes=budget // 16,
+            max_bytes=budget // 4,
+            needed_bytes=4 * explicit.get("read_ahead_bytes", 0),
         )
-        self.forwarding = self._limited("forwarding", "forwarding_bytes", limits.forwarding_bytes)
+        self.read_ahead = ReadAhead(reads, limits.read_ahead_bytes)
 
     def count(self, use: str, used_bytes: Callable[[], int]) -> None:
         """Add a use that enforces a limit of its own. The shares get only what it leaves."""
@@ -77,15 +108,15 @@ class BrokerMemory:
             return MIN_SOCKET_READ_AHEAD_BYTES
         return SOCKET_READ_AHEAD_BYTES
 
-    def _limited(self, use: str, key: str, limit_bytes: int) -> MemoryShare:
-        """Add a share whose limit is the setting `key`."""
-        if key in self._explicit_keys:
-            return self._share(use, min_bytes=limit_bytes, max_bytes=limit_bytes)
-        max_bytes = min(limit_bytes, self.budget_bytes // 2)
-        return self._share(use, min_bytes=self.budget_bytes // 64, max_bytes=max_bytes)
-
-    def _share(self, use: str, *, min_bytes: int, max_bytes: int) -> MemoryShare:
-        share = MemoryShare(min_bytes=min_bytes, max_bytes=max_bytes, free_bytes=self._free_bytes)
+    def _share(
+        self, use: str, *, min_bytes: int, max_bytes: int, needed_bytes: int = 0
+    ) -> MemoryShare:
+        """Add a share. `needed_bytes` is what it takes to honour a limit that an operator set."""
+        share = MemoryShare(
+            min_bytes=max(min_bytes, needed_bytes),
+            max_bytes=max(max_bytes, needed_bytes),
+            free_bytes=self._free_bytes,
+        )
         self._shares[use] = share
         return share
 

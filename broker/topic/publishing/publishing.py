@@ -777,7 +777,7 @@ class Publishing:
     async def until_released(self, session: ProducerSession) -> None:
         """Wait until the producer may send again, or until the topic closes."""
         while self.holds(session) and not self._host.closing:
-            if self._topic_holds(session):
+            if session.has_turn or self._topic_holds(session):
                 await self._waiters.wait()
             else:
                 await self._log.wait_for_memory()

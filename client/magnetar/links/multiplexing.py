@@ -103,6 +103,7 @@ class _Call:
         substream = self._multiplexer.add(self._last_stream_id)
         substream.add_done_callback(self._end_if_unused)
         opening.stream_id = substream.stream_id
+        opening.accepts_window_reduction = True
         self._multiplexer.next_frame().open.append(opening)
         substream.put(first_frame)
         return MultiplexedStream(self, substream)

@@ -600,6 +600,26 @@ class MultiplexFrame(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class WindowReductionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     DATA_FIELD_NUMBER: _builtins.int
     STREAM_IDS_FIELD_NUMBER: _builtins.int
     LENGTHS_FIELD_NUMBER: _builtins.int
@@ -609,6 +629,7 @@ class MultiplexFrame(_message.Message):
     CLOSE_FIELD_NUMBER: _builtins.int
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    WINDOW_REDUCTIONS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payloads, concatenated. Each is one request or reply of its stream's method."""
     keep_alive_ms: _builtins.int
@@ -643,6 +664,12 @@ class MultiplexFrame(_message.Message):
     def error(self) -> Global___Error:
         """Sent only by the broker, which then ends the call."""
 
+    @_builtins.property
+    def window_reductions(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """The bytes to take from a window, by stream id. The broker sends this before a stream's first
+        payload, and only if the stream has `accepts_window_reduction`. Updates may return the bytes.
+        """
+
     def __init__(
         self,
         *,
@@ -655,10 +682,11 @@ class MultiplexFrame(_message.Message):
         close: _abc.Iterable[_builtins.int] | None = ...,
         keep_alive_ms: _builtins.int = ...,
         error: Global___Error | None = ...,
+        window_reductions: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "stream_ids", b"stream_ids", "window_updates", b"window_updates"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "stream_ids", b"stream_ids", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -674,6 +702,7 @@ class OpenStream(_message.Message):
     METHOD_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     AUTHORIZATION_FIELD_NUMBER: _builtins.int
+    ACCEPTS_WINDOW_REDUCTION_FIELD_NUMBER: _builtins.int
     stream_id: _builtins.int
     """Not used before in this call."""
     method: _builtins.str
@@ -682,6 +711,8 @@ class OpenStream(_message.Message):
     """Replaces the header `x-request-id`."""
     authorization: _builtins.str
     """If not empty, replaces the credentials of the Multiplex call."""
+    accepts_window_reduction: _builtins.bool
+    """The client applies `window_reductions`."""
     def __init__(
         self,
         *,
@@ -689,10 +720,11 @@ class OpenStream(_message.Message):
         method: _builtins.str = ...,
         request_id: _builtins.str = ...,
         authorization: _builtins.str = ...,
+        accepts_window_reduction: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorization", b"authorization", "method", b"method", "request_id", b"request_id", "stream_id", b"stream_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_window_reduction", b"accepts_window_reduction", "authorization", b"authorization", "method", b"method", "request_id", b"request_id", "stream_id", b"stream_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

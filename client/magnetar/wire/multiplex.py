@@ -22,6 +22,7 @@ from magnetar.wire.frames import decode_single, encode_multiplex, encode_single
 MULTIPLEX_FEATURE: Final = "multiplex"
 MAX_STREAMS: Final = 16_384
 WINDOW_BYTES: Final = 4 << 20
+MIN_WINDOW_BYTES: Final = 128 << 10
 PAYLOAD_OVERHEAD_BYTES: Final = 64
 """The bytes added to each payload's length, so that empty payloads use up the window too."""
 WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
@@ -59,9 +60,11 @@ class Substream:
         "_receive_window",
         "_received",
         "_send_window",
+        "_window_bytes",
         "ended",
         "keep",
         "stream_id",
+        "wanted_window",
     )
 
     def __init__(self, multiplexer: Multiplexer, stream_id: int) -> None:
@@ -78,6 +81,10 @@ class Substream:
         end of the stream, but the peer only runs out of window.
         """
         self._is_dropping = False
+        self.wanted_window: Callable[[], int] | None = None
+        """Called at each window update. It returns how much the peer may send ahead from now on."""
+        self._window_bytes = WINDOW_BYTES
+        """The size that the peer's window would have if all its payloads were read."""
         self._send_window = self._receive_window = WINDOW_BYTES
         self._last_frame = 0
         """The number of the frame that has this stream's latest payload."""
@@ -145,11 +152,25 @@ class Substream:
 
     def _count_as_read(self, payload: bytes) -> None:
         self._read_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
-        if self._read_bytes >= WINDOW_UPDATE_BYTES and not (self.ended or self._is_dropping):
-            updates = self._multiplexer.next_frame().window_updates
-            updates[self.stream_id] += self._read_bytes
-            self._receive_window += self._read_bytes
-            self._read_bytes = 0
+        if self._read_bytes >= WINDOW_UPDATE_BYTES or 2 * self._read_bytes >= self._window_bytes:
+            self._update_window()
+
+    def _update_window(self) -> None:
+        if self.ended or self._is_dropping:
+            return
+        wanted_bytes = WINDOW_BYTES if self.wanted_window is None else self.wanted_window()
+        self._window_bytes -= self._read_bytes
+        self._read_bytes = 0
+        if (added_bytes := wanted_bytes - self._window_bytes) > 0:
+            self._multiplexer.next_frame().window_updates[self.stream_id] += added_bytes
+            self._receive_window += added_bytes
+            self._window_bytes = wanted_bytes
+
+    def reduce_window(self) -> None:
+        """Let the peer of a new stream begin with `MIN_WINDOW_BYTES`. It must support this."""
+        self._window_bytes = MIN_WINDOW_BYTES
+        reductions = self._multiplexer.next_frame().window_reductions
+        reductions[self.stream_id] = WINDOW_BYTES - MIN_WINDOW_BYTES
 
     def close(self) -> None:
         """End the stream after the queued payloads, and discard the unread ones."""
@@ -211,7 +232,7 @@ class Substream:
     def end(self) -> None:
         """End the stream without notifying the peer. Unread payloads can still be read."""
         self.ended, self._handler = True, None
-        self.keep = None
+        self.keep = self.wanted_window = None
         self._multiplexer.remove(self)
         self._wake_reader()
         self._changes.wake()
@@ -373,6 +394,10 @@ class Multiplexer:
         Raises InvalidFrame if the peer has exceeded a window.
         """
         streams = self.streams
+        if frame.window_reductions:
+            for stream_id, size_bytes in frame.window_reductions.items():
+                if stream := streams.get(stream_id):
+                    stream.grow_window(-size_bytes)
         for sent in frame.headers:
             if stream := streams.get(sent.stream_id):
                 stream.receive_headers(dict(sent.headers))

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from broker.access.rules import Resource
+from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import principal_of
@@ -28,7 +28,7 @@ from broker.protocols.http.rest.route import JSON, Call, MessagingCall, Route
 from broker.protocols.http.rest.routes import ROUTES
 from broker.service.administration.limits import REQUEST_ITEMS
 from broker.service.administration.requests import AuditEntry
-from broker.service.gateway.gateway import Gateway
+from broker.service.gateway.gateway import Gateway, GatewayRequest
 from magnetar.errors import MessageTooLarge, NotOwner
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
@@ -82,12 +82,14 @@ class _Endpoint:
             principal, route.operation, topic_of(path), path.get("subscription", "")
         ) as authorized:
             query = _parsed_query(request, route)
-            body = await self._messaging_body(request, gateway, authorized.resource.tenant)
+            body = await self._messaging_body(request, gateway, authorized)
             return await self._respond(
                 MessagingCall(authorized, query, body, partial(_is_disconnected, request))
             )
 
-    async def _messaging_body(self, request: web.Request, gateway: Gateway, tenant: str) -> object:
+    async def _messaging_body(
+        self, request: web.Request, gateway: Gateway, authorized: GatewayRequest
+    ) -> object:
         # aiohttp would accept a truncated compressed body, and return the part that it can read.
         if request.headers.get("Content-Encoding", "identity").lower() != "identity":
             raise web.HTTPUnsupportedMediaType(
@@ -97,7 +99,9 @@ class _Endpoint:
         size_bytes = (request.content_length or max_bytes) if request.body_exists else 0
         with suppress(web.HTTPRequestEntityTooLarge):
             if size_bytes <= max_bytes:
-                with gateway.reading(tenant, size_bytes):
+                if self.route.operation == PRODUCE and request.content_length:
+                    await authorized.reserve(size_bytes, is_read=False)
+                with gateway.reading(authorized.resource.tenant, size_bytes):
                     sized = request.clone(client_max_size=max_bytes + 1)
                     return await _parsed_body(sized, self.route, self._body, MESSAGING_ITEMS)
         raise MessageTooLarge(

@@ -12,6 +12,7 @@ from broker.settings import MIB, BrokerLimits, BrokerSettings
 from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
 from magnetar import Client, ProducerAccessMode
+from magnetar.wire.multiplex import MIN_WINDOW_BYTES, WINDOW_BYTES, Substream
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
 from tests.broker.world import TOPIC, settle, until, world
@@ -35,10 +36,32 @@ def dropping(monkeypatch):
     return streams
 
 
+@pytest.fixture
+def full_windows(monkeypatch):
+    """Streams begin with a full window, like those of released clients."""
+    monkeypatch.setattr(Substream, "reduce_window", lambda _stream: None)
+
+
+async def test_a_window_begins_small_and_grows_while_there_is_room():
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        producer = await client.create_producer(TOPIC)
+        stream = producer._stream.substream
+        assert 0 < stream._send_window <= MIN_WINDOW_BYTES
+
+        for _ in range(6):
+            await producer.send(bytes(MIB))
+        assert stream._send_window == WINDOW_BYTES
+
+        with broker.node.broker.memory.waiting.holding("public", 512 * MIB):
+            for _ in range(6):
+                await producer.send(bytes(MIB))
+        assert stream._send_window == MIN_WINDOW_BYTES
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("is_multiplexed", [True, False])
 async def test_slow_bookies_make_the_producers_of_many_topics_wait(
-    dropping, monkeypatch, is_multiplexed
+    dropping, full_windows, monkeypatch, is_multiplexed
 ):
     if not is_multiplexed:
         monkeypatch.setattr(service, "FEATURES", ())
@@ -70,7 +93,9 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
         await until(lambda: not used()["writes"] + used()["waiting_batches"] + used()["deliveries"])
 
 
-async def test_a_full_budget_stops_neither_acknowledgements_nor_exclusive_access(dropping):
+async def test_a_full_budget_stops_neither_acknowledgements_nor_exclusive_access(
+    dropping, full_windows
+):
     async with world() as made, served(made, limits=SMALL) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s")
         producer = await client.create_producer(TOPIC, access_mode=ProducerAccessMode.Exclusive)

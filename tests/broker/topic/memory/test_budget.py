@@ -25,7 +25,7 @@ def fill(use, tenant="a"):
 def test_all_uses_together_stay_within_the_budget_and_each_gets_some():
     memory = memory_with({"memory_budget_bytes": 64 * MIB})
     memory.count("cache", lambda: 8 * MIB)
-    uses = memory.gateway, memory.exchanges, memory.waiting, memory.kafka, memory.writes
+    uses = memory.gateway_queue, memory.exchanges, memory.waiting, memory.kafka, memory.writes
 
     accounts = [fill(use) for use in uses]
 
@@ -37,19 +37,19 @@ def test_a_use_has_its_default_limit_while_the_others_are_idle():
     memory = memory_with({})
     memory.count("cache", lambda: memory.tail_cache_bytes)
 
-    assert memory.gateway.limit_bytes == memory.exchanges.limit_bytes == 256 * MIB
+    assert memory.gateway_queue.limit_bytes == 256 * MIB
     assert memory.tail_cache_bytes == 64 * MIB
 
 
 def test_explicit_limits_hold_in_a_smaller_budget_even_if_they_equal_the_defaults():
     small = {"memory_budget_bytes": 64 * MIB}
-    limits = {"tail_cache_bytes": 64, "gateway.pending_bytes": 256, "pending_publish_bytes": 32}
+    limits = {"tail_cache_bytes": 64, "exchanges.pending_bytes": 256, "pending_publish_bytes": 32}
     memory = memory_with(small | {key: mib * MIB for key, mib in limits.items()})
-    fill(memory.exchanges)
+    fill(memory.gateway_queue)
     topic = Account(memory.writes, "a", "orders")
     topic.set(32 * MIB)
 
-    assert (memory.tail_cache_bytes, memory.gateway.limit_bytes) == (64 * MIB, 256 * MIB)
+    assert (memory.tail_cache_bytes, memory.exchanges.limit_bytes) == (64 * MIB, 256 * MIB)
     assert topic.has_room
     assert memory_with(small).tail_cache_bytes == 8 * MIB
 
@@ -58,13 +58,13 @@ def test_a_tenant_that_has_filled_its_share_leaves_room_for_another():
     memory = memory_with({"memory_budget_bytes": 64 * MIB})
     fill(memory.writes, "a")
 
-    assert fill(memory.writes, "b").size_bytes >= MIB * 0.9
+    assert fill(memory.writes, "b").size_bytes >= MIB * 0.45
 
 
 async def test_a_waiter_gets_the_memory_that_another_use_frees(monkeypatch):
     monkeypatch.setattr(share, "RETRY_S", 0.001)
     memory = memory_with({"memory_budget_bytes": 64 * MIB})
-    others = [fill(memory.gateway), fill(memory.exchanges)]
+    others = [fill(memory.gateway_queue), fill(memory.waiting), fill(memory.exchanges)]
     fill(memory.writes)
     waiting = asyncio.create_task(memory.writes.wait_for_turn("a", "orders"))
     await settle()
