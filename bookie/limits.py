@@ -55,7 +55,7 @@ class BookieLimits:
         0,
         TIB,
         "Memory for pending writes, read responses, caches and the index, at least 16 MiB. 0 means"
-        " a quarter of the container's limit, or 512 MiB without one. It lowers the other limits"
+        " a part of the container's limit, or 512 MiB without one. It lowers the other limits"
         " on memory that have their default values.",
         section="Storage",
     )
@@ -132,6 +132,9 @@ class BookieLimits:
         """Return the free disk space, in bytes, below which the bookie becomes read-only."""
         return min(self.read_only_below_bytes, total_bytes // 10)
 
+    explicit_keys: frozenset[str] = frozenset()
+    """The keys that an operator has given. The memory budget does not lower those limits."""
+
     def reserve_at(self, total_bytes: int) -> int:
         """Return the free disk space, in bytes, below which even recovery adds are refused."""
         return min(self.reserve_bytes, total_bytes // 50)
@@ -161,6 +164,6 @@ class BookieLimits:
                 ("max_ledgers_in_memory", shares.ledgers),
                 ("max_read_bytes", shares.read_bytes),
             )
-            if getattr(self, name) == getattr(defaults, name)
+            if getattr(self, name) == getattr(defaults, name) and name not in self.explicit_keys
         }
         return replace(self, file_bytes=min(self.file_bytes, longest), **lowered)

@@ -672,7 +672,7 @@ class BrokerLimits:
         0,
         TIB,
         "Maximum bytes of messages in a broker's buffers and caches, over all topics and ports. At"
-        " the limit, producers wait. 0 means a quarter of the container's memory limit, or 512 MiB"
+        " the limit, producers wait. 0 means a part of the container's memory limit, or 512 MiB"
         " without one.",
         section="Memory",
     )

@@ -21,12 +21,16 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+from magnetar.runtime.allocator import return_freed_memory
 from magnetar.runtime.clock import yield_to_loop
+from server.memory_limit import memory_limit, resident_bytes
 
 YOUNG_OBJECTS: Final = 50_000
 YOUNG_INTERVAL_S: Final = 2.0
 CHECK_INTERVAL_S: Final = 10.0
 MIN_GROWTH_BLOCKS: Final = 100_000
+GROWTH_BYTES: Final = 128 << 20
+"""This much growth also starts a collection, because a small cycle can hold large messages."""
 MAX_BLOCKS: Final = 500_000
 """The largest heap that is collected in one pause."""
 OBJECTS_PER_TURN: Final = 5_000
@@ -51,6 +55,8 @@ class GarbageCollector:
         gc.enable()
         self._frozen_blocks = sys.getallocatedblocks()
         self._live_blocks = 0
+        self._live_bytes = resident_bytes()
+        self._limit_bytes = memory_limit()
 
     async def run(self) -> None:
         await asyncio.gather(self._collect_young_forever(), self._collect_old_forever())
@@ -61,6 +67,8 @@ class GarbageCollector:
         while True:
             await asyncio.sleep(YOUNG_INTERVAL_S)
             gc.collect(1)
+            if self._limit_bytes is not None and 2 * resident_bytes() > self._limit_bytes:
+                await asyncio.to_thread(return_freed_memory)
 
     async def _collect_old_forever(self) -> None:
         while True:
@@ -70,12 +78,16 @@ class GarbageCollector:
     async def collect_if_grown(self) -> None:
         blocks = self._blocks()
         self._live_blocks = min(self._live_blocks, blocks)
-        if blocks > self._live_blocks + max(self._live_blocks // 2, MIN_GROWTH_BLOCKS):
+        max_blocks = self._live_blocks + max(self._live_blocks // 2, MIN_GROWTH_BLOCKS)
+        size_bytes = resident_bytes()
+        self._live_bytes = min(self._live_bytes, size_bytes)
+        if blocks > max_blocks or size_bytes > self._live_bytes + GROWTH_BYTES:
             if blocks <= MAX_BLOCKS:
                 gc.collect()
             else:
                 await _collect_in_turns()
             self._live_blocks = min(blocks, self._blocks())
+            self._live_bytes = min(size_bytes, resident_bytes())
 
     def _blocks(self) -> int:
         return sys.getallocatedblocks() - self._frozen_blocks

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+import mmap
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 BUDGET_WITHOUT_LIMIT_BYTES: Final = 512 << 20
 MIN_BUDGET_BYTES: Final = 32 << 20
-LIMIT_SHARE: Final = 4
-"""The budget is the limit divided by this. The rest is for code, topics, connections and copies."""
+BASE_BYTES: Final = 512 << 20
+"""The part of a limit that is left for code, topics and connections."""
+COPIES: Final = 3
+"""The rest is divided by this, for copies of messages and for the allocator's free blocks."""
+MIN_SHARE: Final = 8
 
 _UNLIMITED_BYTES: Final = 1 << 60
 """Version 1 of control groups reports a number near 2**63 for a group without a limit."""
 
 
-def default_memory_budget(root: Path = Path("/")) -> int:
-    """Return the budget of a server whose `memory_budget_bytes` is not set."""
+def default_memory_budget(root: Path = Path("/"), *, servers: int = 1) -> int:
+    """Return the budget of a server whose `memory_budget_bytes` is not set.
+
+    In a standalone, two `servers` share the limit.
+    """
     limit_bytes = memory_limit(root)
     if limit_bytes is None:
         return BUDGET_WITHOUT_LIMIT_BYTES
-    return max(limit_bytes // LIMIT_SHARE, MIN_BUDGET_BYTES)
+    budget_bytes = max((limit_bytes - BASE_BYTES) // COPIES, limit_bytes // MIN_SHARE)
+    return max((budget_bytes // servers) >> 20 << 20, MIN_BUDGET_BYTES)
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
@@ -28,6 +36,12 @@ def memory_limit(root: Path = Path("/")) -> int | None:
     texts = [_read(file) for file in _limit_files(root)]
     limits = [int(text) for text in texts if text.isdecimal()]
     return min((limit for limit in limits if limit < _UNLIMITED_BYTES), default=None)
+
+
+def resident_bytes() -> int:
+    """Return the memory that this process uses, or 0 if the system does not report it."""
+    pages = _read(Path("/proc/self/statm")).split()
+    return int(pages[1]) * mmap.PAGESIZE if pages else 0
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

@@ -212,8 +212,16 @@ async def _running_bookie(
             settings.settings,
             settings.prefix,
         )
-        budget_bytes = own.limits.memory_budget_bytes or default_memory_budget()
-        own = replace(own, limits=replace(own.limits, memory_budget_bytes=budget_bytes))
+        budget_bytes = own.limits.memory_budget_bytes or default_memory_budget(
+            servers=2 if settings.prefix else 1
+        )
+        explicit_keys = frozenset(
+            key.removeprefix(settings.prefix)
+            for key in settings.settings
+            if key.startswith(settings.prefix)
+        )
+        limits = replace(own.limits, memory_budget_bytes=budget_bytes, explicit_keys=explicit_keys)
+        own = replace(own, limits=limits)
         index = RocksIndex(data_folder(data / "index"), memory_budget_bytes=budget_bytes)
         node = BookieNode(
             own,
@@ -277,7 +285,8 @@ async def _running_broker(
         settings.settings,
     )
     if not own.limits.memory_budget_bytes:
-        own = with_settings(own, {"memory_budget_bytes": default_memory_budget()})
+        budget_bytes = default_memory_budget(servers=1 if bookie is None else 2)
+        own = with_settings(own, {"memory_budget_bytes": budget_bytes})
     node = BrokerNode(
         own,
         store,

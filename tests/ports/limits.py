@@ -56,6 +56,7 @@ def memory_budget(case: Case) -> None:
 
     case.cluster.run(hold(writes.max_bytes))
     try:
+        case.publishes()  # a small message to a quiet topic does not wait
         before = case.stats().messages
         publishing = case.in_background(partial(case.publishes, size=100_000))
         case.until(lambda: case.tenant in dict([*writes._waiting]), "the producer waits")

@@ -50,6 +50,18 @@ def test_a_running_server_frees_old_garbage() -> None:
     """)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_small_cycle_with_a_large_message_is_collected() -> None:
+    run("""
+        garbage_collection.GROWTH_BYTES = 8 << 20
+        collector = GarbageCollector()
+        request = old_garbage(0)
+        request().message = b"x" * (16 << 20)
+        asyncio.run(collector.collect_if_grown())
+        assert request() is None
+    """)
+
+
 def test_a_heap_is_collected_again_only_after_it_has_grown_by_half() -> None:
     run("""
         collector, live = GarbageCollector(), Topic(500_000)

@@ -13,16 +13,17 @@ V1 = "memory/memory.limit_in_bytes"
     [
         (None, {}, 512),
         ("0::/", {"memory.max": "max"}, 512),
-        ("0::/", {"memory.max": GIB, "memory.high": "max"}, 256),
-        ("0::/", {"memory.max": 8 * GIB, "memory.high": 4 * GIB}, 1_024),
-        ("0::/a.slice/b:c", {"a.slice/memory.max": GIB, "a.slice/b:c/memory.max": 2 * GIB}, 256),
+        ("0::/", {"memory.max": GIB, "memory.high": "max"}, 170),
+        ("0::/", {"memory.max": 8 * GIB, "memory.high": 2 * GIB}, 512),
+        ("0::/a.slice/b:c", {"a.slice/memory.max": GIB, "a.slice/b:c/memory.max": 2 * GIB}, 170),
+        ("0::/", {"memory.max": GIB // 2}, 64),
         ("0::/", {"memory.max": 1 << 20}, 32),
         ("5:cpu:/\n4:memory:/", {V1: 9223372036854771712}, 512),
-        ("4:cpu,memory:/docker/path-on-the-host\n0::/", {V1: GIB}, 256),
+        ("4:cpu,memory:/docker/path-on-the-host\n0::/", {V1: GIB}, 170),
         ("0::/", {"memory.max": ""}, 512),
     ],
 )
-def test_the_budget_is_a_quarter_of_the_lowest_limit(tmp_path, groups, files, budget_mib):
+def test_the_budget_follows_the_lowest_limit(tmp_path, groups, files, budget_mib):
     contents = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
     if groups is not None:
         contents["proc/self/cgroup"] = groups

@@ -179,6 +179,7 @@ class QueueSession:
 
     async def _store(self, producer: OwnProducer, batch: bytes) -> MagnetarError | None:
         host = self._queue.host
+        producer.session.next_bytes = len(batch)
         while True:
             while producer.session.congested or self._queue.is_sealed:
                 await producer.session.ready()

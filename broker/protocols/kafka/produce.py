@@ -122,9 +122,8 @@ class Producers:
         throttle_s = self._debt_s(batches)
         if throttle_s:
             await self.client.broker.clock.sleep(min(throttle_s, MAX_THROTTLE_S))
-        writes = self.client.broker.memory.writes
-        if not writes.has_room(tenant := self.client.namespace.tenant):
-            await writes.wait_for_turn(tenant, self.client.connection.id)
+        if not self.client.broker.memory.writes.is_low():
+            await self._wait_for_memory(batches)
         deadline_s = asyncio.get_running_loop().time() + MAX_HOLD_S
         for batch in batches:
             try:
@@ -146,6 +145,18 @@ class Producers:
             if result.error:  # closing the connection makes the client refresh its metadata
                 raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
         return None
+
+    async def _wait_for_memory(self, batches: list[Batch]) -> None:
+        """Take one turn for the whole request, which may have hundreds of partitions."""
+        writes = self.client.broker.memory.writes
+        tenant = self.client.namespace.tenant
+        is_small = all(
+            writes.is_small(tenant, producer.session.topic, len(batch.content))
+            for batch in batches
+            if (producer := self.open.get(batch.key)) is not None
+        )
+        if not is_small:
+            await writes.wait_for_turn(tenant, self.client.connection.id)
 
     def _batches(self, request: ProduceRequest, pending: Pending) -> list[Batch]:
         """Give each partition its part of the response, and return the batches that look valid."""

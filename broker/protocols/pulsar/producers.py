@@ -149,7 +149,7 @@ class Producer:
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
         self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
-        self._account = Account(producers.client.broker.memory.waiting, tenant="")
+        self._account = Account(producers.client.broker.memory.pulsar, tenant="")
         self._published: deque[pb.Send] = deque()
         self._refused: tuple[pb.Send, MagnetarError] | None = None
         self._close_request: int | None = None
@@ -253,6 +253,7 @@ class Producer:
             or session.barred
         ):
             return
+        session.next_bytes = len(self._waiting[0][1] if self._waiting else batch)
         if self._task is None and not (session.congested or self._must_compare(session)):
             self._publish(session, request, batch)
             return
@@ -264,6 +265,7 @@ class Producer:
     async def _publish_waiting(self, session: ProducerSession) -> None:
         with suppress(AlreadyClosed):
             while self._waiting:
+                session.next_bytes = len(self._waiting[0][1])
                 await session.ready()
                 if self._must_compare(session):
                     await self._compare(session, *self._waiting[0])

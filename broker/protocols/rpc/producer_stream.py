@@ -128,7 +128,7 @@ class ProducerStream:
             frames.keep = waiting.keep
             frames.wanted_window = waiting.window_bytes
         async for frame in frames:
-            size_bytes = len(frame)
+            session.next_bytes = size_bytes = len(frame)
             batches, is_closing = _read_frame(session, frame)
             if batches and not is_closing and session.congested:
                 if not isinstance(frames, Substream):
@@ -153,6 +153,7 @@ class ProducerStream:
         while session.outstanding and not session.closed:
             await self._replied.wait()
         if is_multiplexed:  # a call of its own must end now, because gRPC holds its frames
+            session.has_turn = True  # it waits only for its topic, since it has nothing to write
             await session.ready()
             await waiting.reserve()
         error = ConnectionFailed(
@@ -166,10 +167,12 @@ class ProducerStream:
     ) -> bool:
         """Publish the frame's batches and return True, unless the stream's task must wait first."""
         batches = decode_batches(frame)
+        session.next_bytes = len(frame)
         if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
             return False
         self._publish(session, batches)
-        waiting.use_reservation(len(frame))
+        if waiting.reserved is not None:
+            waiting.use_reservation(len(frame))
         return True
 
     def _publish(self, session: ProducerSession, batches: Sequence[Buffer]) -> None:

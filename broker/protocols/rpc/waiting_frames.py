@@ -72,7 +72,7 @@ class WaitingFrames:
         self._reservations = reservations
         self._key = topic, producer_name
         self._account = Account(memory.waiting, TopicName.parse(topic).tenant)
-        self._reserved = reservations.take(self._key)
+        self.reserved = reservations.take(self._key)
         self._window_bytes = MIN_WINDOW_BYTES
         self._resend_bytes = 0
         """An estimate of what the client will send on its next stream."""
@@ -93,7 +93,7 @@ class WaitingFrames:
     def keep(self, size_bytes: int) -> bool:
         """Count a frame that has to wait, or return False if it must be dropped."""
         held_bytes = self._account.size_bytes + size_bytes
-        is_reserved = self._reserved is not None and self._reserved.size_bytes > 0
+        is_reserved = self.reserved is not None and self.reserved.size_bytes > 0
         if self.has_dropped:
             self._resend_bytes += size_bytes
         elif is_reserved or held_bytes <= SMALL_BYTES or self._account.has_room:
@@ -104,8 +104,8 @@ class WaitingFrames:
         return not self.has_dropped
 
     def use_reservation(self, size_bytes: int) -> None:
-        if self._reserved is not None:
-            self._reserved.set(max(self._reserved.size_bytes - size_bytes, 0))
+        if self.reserved is not None:
+            self.reserved.set(max(self.reserved.size_bytes - size_bytes, 0))
 
     def release(self, size_bytes: int) -> None:
         """Stop counting a frame. One that arrived before the producer was open was not counted."""

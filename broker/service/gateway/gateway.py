@@ -187,10 +187,11 @@ class GatewayRequest:
         A handler that knows the size should call this before it reads the messages.
         """
         needed_bytes = size_bytes * REQUEST_COPIES
-        if self.memory.size_bytes or self.memory.has_room:
+        topic = self._topic
+        is_small = self.memory.share.is_small(topic.tenant, topic.full, needed_bytes)
+        if self.memory.size_bytes or is_small or self.memory.has_room:
             self.memory.set(needed_bytes)
             return
-        topic = self._topic
         queued = Account(self._broker.memory.gateway_queue, topic.tenant, topic.full)
         if not queued.has_room:
             raise Overloaded(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -224,12 +225,13 @@ class Producers:
                 self._memory.take(topic.tenant, [topic.full], size)
                 tickets[-1].add_done_callback(partial(self._settled, topic, size))
         except MagnetarError as error:
-            failure = error
+            failure = error.with_traceback(None)
         results: dict[int, Published] = {}
         for index, ticket in enumerate(tickets):
             try:
                 found = await ticket
             except MagnetarError as error:
+                error.__traceback__ = None  # a cycle would keep the messages in memory
                 failure = failure or error
                 continue
             duplicate = first is not None and first + index <= stored_before.get(
@@ -243,7 +245,7 @@ class Producers:
         if results:
             kind = PartlyStored if isinstance(failure, InvalidArgument) else type(failure)
             raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
-        raise failure
+        raise copy(failure)
 
     def _settled(self, topic: TopicName, size_bytes: int, ticket: Ticket) -> None:
         self.pending.release(topic.tenant, [topic.full], size_bytes)
@@ -251,6 +253,7 @@ class Producers:
         if ticket.error is not None:
             with suppress(MagnetarError):
                 ticket.result()  # or the producer keeps the error for a caller that may be gone
+            ticket.error.__traceback__ = None
 
     # --- the pool
 

@@ -89,7 +89,7 @@ class TopicLog:
         self.memory = memory
         self.tenant = TopicName.parse(log.record.name).tenant
         self.writes = Account(memory.writes, self.tenant, log.record.name)
-        """Counts `pending_bytes` in the broker's memory budget."""
+        """Counts `pending_bytes` in the memory budget, in steps, to keep small appends cheap."""
         self._clock = clock
         self.epoch = log.owner.epoch
         self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
@@ -252,7 +252,8 @@ class TopicLog:
         size_bytes = len(body)
         self.next_ordinal = first + count
         self.pending_bytes += size_bytes
-        self.writes.set(self.pending_bytes)
+        if self.pending_bytes > self.writes.size_bytes + self.memory.writes.small_bytes:
+            self.writes.set(self.pending_bytes)
         self.appended_bytes += size_bytes
         self.managed.last_append_ms = time_ms if time_ms > now_ms else now_ms
         entry = StoredEntry(-1, -1, first, count, time_ms, body)
@@ -263,7 +264,8 @@ class TopicLog:
         entry, on_stored, mark, header = self._pending.popleft()
         first, size_bytes = entry.first_ordinal, len(entry.body)
         self.pending_bytes -= size_bytes
-        self.writes.set(self.pending_bytes)
+        if self.pending_bytes < self.writes.size_bytes:
+            self.writes.set(max(self.pending_bytes - self.memory.writes.small_bytes, 0))
         if isinstance(result, MagnetarError):
             on_stored(result)
             return

@@ -12,6 +12,7 @@ from typing import Final
 from broker.settings import BrokerSettings
 from broker.topic.memory.read_ahead import ReadAhead
 from broker.topic.memory.share import MemoryShare
+from broker.topic.memory.writes import WriteShare
 from broker.topic.rates.byte_budget import TOPIC_SHARE
 from magnetar.setting import values_of
 
@@ -38,20 +39,23 @@ class BrokerMemory:
         if "tail_cache_bytes" not in explicit:
             self.tail_cache_bytes = min(limits.tail_cache_bytes, budget // 8)
 
-        self.writes = self._share(
-            "writes",
-            min_bytes=budget // 16,
-            max_bytes=budget // 8,
-            needed_bytes=TOPIC_SHARE * explicit.get("pending_publish_bytes", 0),
+        needed_bytes = TOPIC_SHARE * explicit.get("pending_publish_bytes", 0)
+        self.writes = WriteShare(
+            min_bytes=max(budget // 16, needed_bytes),
+            max_bytes=max(budget // 8, needed_bytes),
+            needed_bytes=needed_bytes,
+            free_bytes=self._free_bytes,
         )
         """The batches of all ports that are being written to bookies."""
-        self.waiting = self._share(
-            "waiting_batches",
-            min_bytes=budget // 16,
-            max_bytes=budget // 4,
+        self._shares["writes"] = self.writes
+        self.waiting = self._share("grpc_batches", min_bytes=budget // 16, max_bytes=budget // 4)
+        """The batches of the SDK and of peers that wait for their topics."""
+        self.pulsar = self._share(
+            "pulsar_batches",
+            min_bytes=budget // 64,
+            max_bytes=budget // 8,
             needed_bytes=2 * explicit.get("pulsar.pending_bytes", 0),
         )
-        """The batches of the SDK, of Pulsar's clients and of peers that wait for their topics."""
         self.kafka = self._share("kafka_requests", min_bytes=budget // 64, max_bytes=budget // 8)
         self.mqtt = self._share("mqtt_requests", min_bytes=budget // 64, max_bytes=budget // 16)
         self.exchanges = self._share(

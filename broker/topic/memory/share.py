@@ -12,6 +12,7 @@ RETRY_S: Final = 0.25
 """How often waiters check whether another use has freed memory."""
 TURN_BYTES: Final = 1 << 20
 """What a woken task counts as until it runs, so that one release does not wake all tasks."""
+SMALL_SHARE: Final = 8_192
 
 
 class MemoryShare(ByteBudget):
@@ -23,6 +24,8 @@ class MemoryShare(ByteBudget):
     def __init__(self, *, min_bytes: int, max_bytes: int, free_bytes: Callable[[], int]) -> None:
         super().__init__(max_bytes)
         self.min_bytes = min(min_bytes, max_bytes)
+        self.small_bytes = max_bytes // SMALL_SHARE
+        """What a topic may hold without waiting, so that a quiet one does not wait for a flood."""
         self._free_bytes = free_bytes
         self._is_retry_scheduled = False
 
@@ -34,6 +37,10 @@ class MemoryShare(ByteBudget):
     def is_low(self, size_bytes: int = 0) -> bool:
         needed_bytes = (self.taken_bytes + size_bytes) * TOPIC_SHARE
         return needed_bytes <= self.min_bytes or needed_bytes <= self.limit_bytes
+
+    def is_small(self, tenant: str, topic: str, size_bytes: int) -> bool:
+        """Return whether a topic would hold at most `small_bytes` with so many more bytes."""
+        return self.of_topic(tenant, topic) + size_bytes <= self.small_bytes
 
     async def wait_for_turn(self, tenant: str, topic: str) -> None:
         """Wait behind earlier callers until there is room. The caller may then take one request."""

@@ -103,6 +103,7 @@ class ProducerSession:
         "limits_payloads",
         "max_message_size_bytes",
         "may_send_dead_letters",
+        "next_bytes",
         "on_held_up",
         "on_outdated",
         "on_pace",
@@ -144,6 +145,8 @@ class ProducerSession:
         """
         self.has_delayed = False
         """Whether it has sent a delayed batch. Until then, no batch is `held`."""
+        self.next_bytes = max_message_size_bytes
+        """The size of what the caller wants to publish next. Set it before asking `congested`."""
         self.has_turn = False
         """Whether the next batch has waited for the memory budget, and need not wait again."""
         self.may_send_dead_letters = False

@@ -42,6 +42,7 @@ from broker.topic.publishing.resends import settle_if_known
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.publishing.unordered_ids import Content
+from broker.topic.rates.byte_budget import TOPIC_SHARE
 from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.schedule.schedule import Schedule, ScheduleCounters
 from broker.topic.state.deduplication import BatchInFlight, Deduplication, Source
@@ -218,7 +219,14 @@ class Publishing:
 
     def holds(self, session: ProducerSession) -> bool:
         """Return whether reading from this producer's stream must pause."""
-        return self._topic_holds(session) or not (session.has_turn or self._log.has_memory)
+        writes = self._log.memory.writes
+        is_low = writes.taken_bytes * TOPIC_SHARE <= writes.min_bytes
+        return self._topic_holds(session) or not (is_low or self._has_memory_for(session))
+
+    def _has_memory_for(self, session: ProducerSession) -> bool:
+        size_bytes = self.pending_bytes + session.next_bytes
+        is_small = size_bytes <= self._log.memory.writes.small_bytes
+        return session.has_turn or is_small or self._log.has_memory
 
     def _topic_holds(self, session: ProducerSession) -> bool:
         is_behind = session.is_strict and bool(session.held)
@@ -755,6 +763,8 @@ class Publishing:
         meters.incoming.count(messages, size_bytes)
         meters.batch_bytes.observe_all(sizes)
         meters.publish_seconds.observe_all(durations_s)
+        if self._log.managed.persistent:
+            self._log.memory.writes.written(size_bytes, durations_s[-1])
         self.release_if_below_limit()
 
     async def until_stored(self, ordinal: int) -> None:

@@ -17,3 +17,11 @@ def keep_freed_memory() -> None:
     has no effect on other allocators, or if the user has set glibc's thresholds.
     """
     bytes(_BLOCK_BYTES)
+
+
+def return_freed_memory() -> None:
+    """Let glibc return the free pages between its blocks to the kernel. Others do so themselves."""
+    import ctypes  # only servers need it
+
+    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
+        trim(0)

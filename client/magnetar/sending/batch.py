@@ -107,6 +107,7 @@ class Batch:
         "reported",
         "schema_version",
         "sequence_ids",
+        "sent_s",
         "size_bytes",
         "stored_parts",
         "ticket_waiters",
@@ -116,6 +117,7 @@ class Batch:
 
     def __init__(self, first_sequence_id: int, created_s: float, delayed: bool = False) -> None:
         self.first_sequence_id = first_sequence_id
+        self.sent_s = 0.0
         self.created_s = created_s
         self.delayed = delayed
         """Whether the messages are delayed. A batch never mixes delayed and ordinary messages,

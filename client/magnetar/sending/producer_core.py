@@ -54,6 +54,12 @@ PACED_BATCHES_PER_S = 10
 
 The batch size is reduced so that one second's quota is spread over at least this many batches.
 """
+SLOW_RECEIPT_S = 2.0
+"""While receipts take longer, a producer keeps fewer batches in flight.
+
+An overloaded broker would otherwise spend its time on batches that have already timed out.
+"""
+MIN_BATCHES_IN_FLIGHT = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +112,8 @@ class ProducerCore:
         self.send_timeout_s = send_timeout_s
         self._open: Batch | None = None
         self._queue: deque[Batch] = deque()
+        self._withheld_batches = 0
+        """By how much slow receipts have lowered `batches_in_flight`."""
         self._in_flight: deque[Batch] = deque()
         self._linked = False
         self._next_sequence_id: int | None = None
@@ -460,7 +468,7 @@ class ProducerCore:
         if self._open is None and not self._queue:
             return False
         in_flight = len(self._in_flight)
-        if not self._linked or in_flight >= self.limits.batches_in_flight:
+        if not self._linked or in_flight >= self.limits.batches_in_flight - self._withheld_batches:
             return False
         first = self._queue[0] if self._queue else self._open
         if (
@@ -493,6 +501,7 @@ class ProducerCore:
             )
             if found and size + len(encoded) > self.limits.frame_bytes:
                 break
+            batch.sent_s = self._clock.monotonic_s()
             self._in_flight.append(self._queue.popleft())
             found.append(encoded)
             size += len(encoded)
@@ -537,6 +546,8 @@ class ProducerCore:
         if parts:
             batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
+            if self._withheld_batches or len(self._in_flight) > MIN_BATCHES_IN_FLIGHT:
+                self._adjust_in_flight(self._clock.monotonic_s() - batch.sent_s)
             return self._settle(batch, (ledger_id, entry_id))
         if isinstance(error, LayoutChanged):
             later = len(self._in_flight) - 1
@@ -555,6 +566,13 @@ class ProducerCore:
         if isinstance(error, (*LINK_ERRORS, TopicTerminated, ProducerFenced)):
             raise error
         return self._settle(batch, error)
+
+    def _adjust_in_flight(self, delay_s: float) -> None:
+        if delay_s > SLOW_RECEIPT_S and self.send_timeout_s > 0:
+            allowed = max(len(self._in_flight) - 1, MIN_BATCHES_IN_FLIGHT)
+            self._withheld_batches = self.limits.batches_in_flight - allowed
+        else:
+            self._withheld_batches = max(self._withheld_batches - 1, 0)
 
     # Transactions.
 

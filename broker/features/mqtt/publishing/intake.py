@@ -105,7 +105,9 @@ class Intake:
             topic_max_bytes = self._host.policies.max_message_size_bytes
             taken, error = take_batch(self._waiting, MAX_BATCH_BYTES, topic_max_bytes), None
             try:
-                await self._store([one.message for one in taken])
+                await self._store(
+                    [one.message for one in taken], sum(waiting.size_bytes for waiting in taken)
+                )
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal
                 if self._host.closing:  # the next owner gets the messages again
@@ -114,7 +116,7 @@ class Intake:
             self._written.append(_Written(self._end_ordinal, taken, error))
             self._on_written()
 
-    async def _store(self, messages: list[Message]) -> None:
+    async def _store(self, messages: list[Message], size_bytes: int) -> None:
         if self._host.standby:  # a will, whose client was sent to the active cluster
             raise NotOwner(f"{self._host.name}: {self._host.standby}")
         if (producer := self._producer) is None or producer.session.closed:
@@ -124,10 +126,11 @@ class Intake:
             producer = self._producer = await OwnProducer.open(self._host.publishing, name)
             producer.session.protocol = MQTT
         session = producer.session
+        session.next_bytes = size_bytes
         while session.congested and not session.closed:
             await session.ready()
         if session.closed:
-            return await self._store(messages)
+            return await self._store(messages, size_bytes)
         if self._is_stopped:
             await asyncio.Event().wait()
         now_ms, self._is_writing = self._context.clock.wall_ms(), True

@@ -35,8 +35,8 @@ from broker.features.queues.routing.values import (
     QueueCounts,
     QueueState,
 )
+from broker.topic.memory.share import MemoryShare
 from broker.topic.on_done import OnDone, done
-from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.errors import AlreadyClosed, BacklogQuotaExceeded, MagnetarError, TopicNotFound
 from magnetar.runtime.log_throttle import LogThrottle
 
@@ -49,7 +49,7 @@ _refusals = LogThrottle()
 class Router:
     """Keeps this broker's links to coordinators and queues, and publishes through them."""
 
-    def __init__(self, context: LinkContext, locator: QueueLocator, pending: ByteBudget) -> None:
+    def __init__(self, context: LinkContext, locator: QueueLocator, pending: MemoryShare) -> None:
         self._context = context
         self._locator = locator
         self._followers: dict[str, Follower] = {}
@@ -139,7 +139,8 @@ class Router:
         """Wait, in the order of arrival, until each of the queues has had room for a message."""
         tenant, names = _accounts(namespace, queues)
         for name in names:
-            if not self._pending.has_room(tenant, [name]):
+            is_small = self._pending.is_small(tenant, name, size_bytes)
+            if not (is_small or self._pending.has_room(tenant, [name])):
                 async with self._pending.claim(tenant, name, size_bytes):
                     pass  # `publish` counts the message
 

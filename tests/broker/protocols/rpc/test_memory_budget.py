@@ -82,7 +82,7 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
         await until(lambda: len(dropping) >= 6)
 
         assert used()["writes"] < 2 * MIB
-        assert used()["waiting_batches"] < (2 if is_multiplexed else 5) * MIB
+        assert used()["grpc_batches"] < (2 if is_multiplexed else 5) * MIB
         for bookie in made.ground.bookies.bookies.values():
             bookie.release()
         await asyncio.gather(*tickets)
@@ -90,7 +90,7 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
             await producer.send(b"last")
             received = [(await consumer.receive(30_000)).data for _ in range(11)]
             assert received == [*PAYLOADS, b"last"]
-        await until(lambda: not used()["writes"] + used()["waiting_batches"] + used()["deliveries"])
+        await until(lambda: not used()["writes"] + used()["grpc_batches"] + used()["deliveries"])
 
 
 async def test_a_full_budget_stops_neither_acknowledgements_nor_exclusive_access(

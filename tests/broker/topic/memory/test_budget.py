@@ -61,6 +61,18 @@ def test_a_tenant_that_has_filled_its_share_leaves_room_for_another():
     assert fill(memory.writes, "b").size_bytes >= MIB * 0.45
 
 
+def test_slow_writes_lower_their_limit_unless_it_is_set_and_quick_ones_restore_it():
+    writes = memory_with({}).writes
+    explicit = memory_with({"pending_publish_bytes": 8 * MIB}).writes
+
+    for use in (writes, explicit):
+        use.written(200 * MIB, delay_s=5)
+    assert (writes.limit_bytes, explicit.limit_bytes) == (4 * MIB, 64 * MIB)
+
+    writes.written(200 * MIB, delay_s=0.01)
+    assert writes.limit_bytes == 64 * MIB
+
+
 async def test_a_waiter_gets_the_memory_that_another_use_frees(monkeypatch):
     monkeypatch.setattr(share, "RETRY_S", 0.001)
     memory = memory_with({"memory_budget_bytes": 64 * MIB})

@@ -94,7 +94,7 @@ async def test_a_closed_topic_returns_its_memory():
         publisher.session.publish(publisher.batch(b"later", deliver_at_ms=[1 << 42]))
         publisher.session.publish(publisher.batch(b"held back"))
         other = await Publisher.open(node)
-        other.session.publish(other.batch(b"unconfirmed"))
+        other.session.publish(other.batch(bytes(100_000)))
         used = node.broker.memory.used_bytes
         assert used()["read_ahead"] and used()["writes"]
 
