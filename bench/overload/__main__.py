@@ -31,8 +31,8 @@ from demo.cluster import tree_environment
 
 MEMORY_BYTES: Final = 1 << 30
 SECONDS: Final = 300
-RATE_SECONDS: Final = 60
-"""At three times the peak, the wait of a message reaches the default send timeout after 45 s."""
+RATE_SECONDS: Final = 68
+"""At three times the peak, sends time out every 45 s. Two thirds of this are one such period."""
 SCENARIOS: Final = {
     "slow-bookies": scenarios.slow_bookies,
     "lagging": scenarios.lagging,
@@ -71,7 +71,7 @@ def main() -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("parts", nargs="*", default=[*SCENARIOS], help="default: all but rate")
-    parser.add_argument("--seconds", type=float, help="default: 300, and 60 for rate")
+    parser.add_argument("--seconds", type=float, help="default: 300, and 68 for rate")
     parser.add_argument("--rounds", type=int, default=3, help="for rate (default: 3)")
     parser.add_argument("--name", default="overload", help="name of the file in bench/results")
     options = parser.parse_args()

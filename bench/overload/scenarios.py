@@ -33,7 +33,7 @@ LAGGING_PUBLISHED_PER_S: Final = 1_000
 
 BUSY_TOPICS: Final = 100
 BUSY_BATCH_MESSAGES: Final = 8
-BROKER_CORES: Final = 0.1
+BROKER_CORES: Final = 0.25
 PEAK_WINDOWS: Final = (8, 32)
 """The peak is the best rate of closed loops with these numbers of pending batches per topic."""
 WARM_UP_S: Final = 3
@@ -178,7 +178,7 @@ async def lagging(trial: Trial, client: Client) -> None:
 async def triple_load(trial: Trial, client: Client) -> None:
     """A broker with a share of a core is offered three times its peak rate.
 
-    The ratio is that of the last third, when queues have grown and sends may time out.
+    The ratio is that of the last two thirds, when queues have grown and sends may time out.
     """
     cluster = trial.cluster
     load = Load(cluster, client, batch_messages=BUSY_BATCH_MESSAGES)
@@ -197,7 +197,8 @@ async def triple_load(trial: Trial, client: Client) -> None:
         progress(f"closed loops reach {rates} messages per second; the overload begins")
         async with trial.acknowledging(), in_background(load.offer(OVERLOAD * peak_per_s)):
             thirds = [await load.measure(trial.seconds / 3) for _ in range(3)]
-        ratio = round(thirds[-1]["confirmed_per_s"] / peak_per_s, 2)
+        confirmed_per_s = sum(third["confirmed_per_s"] for third in thirds[1:]) / 2
+        ratio = round(confirmed_per_s / peak_per_s, 2)
         trial.figures |= {"peaks": peaks, "thirds": thirds, "ratio": ratio}
         offered = sum(third["offered_per_s"] for third in thirds) / 3 / peak_per_s
         trial.check(offered > 0.95 * OVERLOAD, f"the load was only {offered:.1f} times the peak")

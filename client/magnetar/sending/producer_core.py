@@ -568,9 +568,12 @@ class ProducerCore:
         return self._settle(batch, error)
 
     def _adjust_in_flight(self, delay_s: float) -> None:
-        if delay_s > SLOW_RECEIPT_S and self.send_timeout_s > 0:
+        left_s = self.seconds_to_expiry()
+        if left_s is not None and left_s < delay_s:  # what is sent now will probably time out
+            self._withheld_batches = self.limits.batches_in_flight - 1
+        elif left_s is not None and delay_s > SLOW_RECEIPT_S:
             allowed = max(len(self._in_flight) - 1, MIN_BATCHES_IN_FLIGHT)
-            self._withheld_batches = self.limits.batches_in_flight - allowed
+            self._withheld_batches = max(self.limits.batches_in_flight - allowed, 0)
         else:
             self._withheld_batches = max(self._withheld_batches - 1, 0)
 

@@ -53,6 +53,22 @@ def test_a_sequence_id_must_be_a_64_bit_integer(sequence_id) -> None:
         opened(ProducerLimits()).add(b"x", sequence_id=sequence_id)
 
 
+def test_slow_receipts_lower_the_batches_in_flight_and_quick_ones_restore_them() -> None:
+    core = opened(ProducerLimits(batching=False), send_timeout_s=30)
+    for _ in range(500):
+        core.add(b"x")
+
+    def round_trip(delay_s: float) -> int:
+        sent = core.next_batches()
+        core._clock.now_s += delay_s
+        for batch in sent:
+            core.receipt(parse_header(batch).first_sequence_id, 1, 1, 1)
+        return len(sent)
+
+    delays_s = [1, 3, 0, 0, 0, 0, 20, 0]
+    assert [*map(round_trip, delays_s)] == [64, 64, 4, 8, 16, 32, 64, 1]
+
+
 def test_below_the_eager_depth_everything_goes_at_once_then_it_collects() -> None:
     core = opened(ProducerLimits(eager_batches=2))
     for _ in range(5):
