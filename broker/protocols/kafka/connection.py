@@ -61,6 +61,7 @@ from magnetar.errors import (
     AlreadyClosed,
     InvalidFrame,
     MagnetarError,
+    OperationTimeout,
     Unauthorized,
 )
 from magnetar.runtime.clock import yield_to_loop
@@ -71,6 +72,8 @@ from metadata.brokers import KAFKA
 MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
 SMALL_REQUEST_BYTES: Final = 64 << 10
 """A larger produce request is read only once the memory budget has room for it."""
+STALL_TIMEOUT_S: Final = 5.0
+"""How long a client may be silent inside such a request, if others wait for its room."""
 REQUESTS_PER_TURN: Final = 16
 
 Handle = Callable[[Any], Awaitable[object]]
@@ -96,6 +99,7 @@ class KafkaConnection(asyncio.Protocol):
         self._responses: deque[tuple[Header, Any]] = deque()
         self._changed = Waiters()
         self._idle = IdleTimer(self._limits.idle_timeout_s, self._changed.wake)
+        self._stall = IdleTimer(STALL_TIMEOUT_S, self._changed.wake)
         self._is_lost = self._is_write_paused = self._must_finish = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -123,6 +127,8 @@ class KafkaConnection(asyncio.Protocol):
         ahead_bytes = (
             memory.socket_read_ahead_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
         )
+        if self._request.size_bytes:
+            self._stall.restart()
         if self._received.add(data, ahead_bytes):
             self._changed.wake()
 
@@ -168,6 +174,7 @@ class KafkaConnection(asyncio.Protocol):
 
     def _ended(self, _task: asyncio.Task[None]) -> None:
         self._idle.cancel()
+        self._stall.cancel()
         self._request.set(0)
         self._respond()
         self._producers.close()
@@ -294,7 +301,16 @@ class KafkaConnection(asyncio.Protocol):
         self._received.want(size_bytes)
         self._idle.restart()
         while len(self._received) < size_bytes:
-            await self._wait()
+            await (self._wait_inside_request() if self._request.size_bytes else self._wait())
+
+    async def _wait_inside_request(self) -> None:
+        self._stall.restart()
+        await self._wait()
+        if self._stall.has_expired and self._request.share.has_waiters:
+            raise OperationTimeout(
+                f"it has sent a part of a request and then nothing for {STALL_TIMEOUT_S:g} s,"
+                " while other clients wait for memory (setting memory_budget_bytes)"
+            )
 
     def _wait(self) -> Awaitable[None]:
         if self._is_lost:

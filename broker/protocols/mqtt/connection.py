@@ -201,6 +201,9 @@ class MqttConnection(asyncio.Protocol):
                 is_large = self._pending.size_bytes + end - at > MIN_PENDING_BYTES
                 if is_large and self._lacks_memory(received[at]):
                     break
+                if self._memory_wait is not None:
+                    self._memory_wait.cancel()
+                    self._memory_wait = None
                 if end > len(received) or self._has_postponed:
                     break
                 self._has_turn = False
@@ -414,7 +417,9 @@ class MqttConnection(asyncio.Protocol):
             self._accept(event)
         elif event.packet_id:
             self._send(event)
-        if self._is_read_paused:
+        if self._memory_wait is not None:  # the next packet may now fit into the minimum credit
+            self._next_turn = self._next_turn or self._loop.call_soon(self._handle_packets)
+        elif self._is_read_paused:
             self.resume()
 
     def _deliver(self, event: Event) -> None:

@@ -124,17 +124,19 @@ class Producers:
         is_full = self._waiting_bytes > limit_bytes
         self.client.set_paused("producers", is_full)
         if is_full and self._pause is None:
-            self._pause = self.client.spawn(self._limit_pause())
+            self._pause = self.client.spawn(self._limit_pause(account))
         elif not is_full and self._pause is not None:
             self._pause.cancel()
             self._pause = None
 
-    async def _limit_pause(self) -> None:
+    async def _limit_pause(self, account: Account) -> None:
         """Close the waiting producers, because a backlog quota may wait for this very client."""
-        await self.client.broker.clock.sleep(MAX_PAUSE_S)
-        if self.client.streams > len(self._all):
-            for producer in [*self._all.values()]:
-                producer.drop_waiting()
+        while True:
+            await self.client.broker.clock.sleep(MAX_PAUSE_S)
+            if self.client.streams > len(self._all):
+                for producer in [*self._all.values()]:
+                    producer.drop_waiting()
+            self.count_waiting(account, size_bytes=0)  # other connections may have freed memory
 
 
 class Producer:

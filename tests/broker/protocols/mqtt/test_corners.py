@@ -112,7 +112,7 @@ async def test_a_closing_topic_leaves_a_will_to_the_next_owner(cluster):
 async def test_a_passing_failure_ends_the_connection_instead_of_refusing_the_message(cluster):
     one = await cluster.client()
 
-    async def fail(_messages):
+    async def fail(_messages, _size_bytes):
         raise ConnectionFailed("try again")
 
     cluster.topic.features.get(Mqtt).coordinator.intake._store = fail
