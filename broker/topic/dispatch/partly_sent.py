@@ -71,7 +71,9 @@ class PartlySentEntries:
                 self._hold(size_bytes)
 
     def evict(self) -> None:
-        if self._sender.cache.is_reading:  # the next turn needs both
+        sender = self._sender
+        may_be_overtaken = sender.mode.prioritized and sender.reader.source.is_reading
+        if sender.cache.is_reading or may_be_overtaken:  # the next turn needs both entries
             self._hold(self._size_bytes)
             return
         self._size_bytes = 0

@@ -1,5 +1,7 @@
 """Subscriptions whose entries are evicted still get every message once, and in order."""
 
+import asyncio
+
 import pytest
 
 from broker.api.requests import InitialPosition, SubscriptionKind
@@ -101,3 +103,30 @@ async def test_a_closed_topic_returns_its_memory():
         await made.kill(node)
 
         await until(lambda: not any(used().values()))
+
+
+async def test_an_urgent_entry_and_a_partly_sent_one_do_not_evict_each_other(monkeypatch):
+    async with world() as made:
+        node = await made.broker(policies=TopicPolicies(priority_dispatch=True), limits=TINY)
+        await fill(node)
+        subscriber = await Subscriber.open(node, permits=1, shared=True, **EARLIEST)
+        await subscriber.receive(1)
+        publisher = await Publisher.open(node)
+        publisher.session.publish(publisher.batch(b"urgent", priorities=[5]))
+        await until(lambda: publisher.receipts)
+        await until_evicted(node)
+        log = (await node.topic()).log
+        read = log.read
+        reads = []
+
+        async def slow_read(after, *limits, **named_limits):
+            reads.append(after)
+            for _ in range(5):
+                await asyncio.sleep(read_ahead.EVICTION_INTERVAL_S)
+            return await read(after, *limits, **named_limits)
+
+        monkeypatch.setattr(log, "read", slow_read)
+        subscriber.session.add_permits(2)
+
+        await until(lambda: len(subscriber.payloads) == 3 or len(reads) > 20)
+        assert subscriber.payloads == [PAYLOADS[0], b"urgent", PAYLOADS[1]]
