@@ -160,9 +160,9 @@ async def test_a_session_ends_after_the_messages_that_its_client_has_sent(cluste
     intake, gate = cluster.topic.features.get(Mqtt).coordinator.intake, asyncio.Event()
     store = intake._store
 
-    async def store_later(messages):
+    async def store_later(messages, size_bytes):
         await gate.wait()
-        await store(messages)
+        await store(messages, size_bytes)
 
     intake._store = store_later
     busy.start_publishing("wills", b"last words")

@@ -73,9 +73,9 @@ async def test_a_new_connection_waits_for_the_messages_of_the_old_one(cluster):
     intake, gate = cluster.topic.features.get(Mqtt).coordinator.intake, asyncio.Event()
     store = intake._store
 
-    async def store_later(messages):
+    async def store_later(messages, size_bytes):
         await gate.wait()
-        await store(messages)
+        await store(messages, size_bytes)
 
     intake._store = store_later
     for duplicate in (False, True):
