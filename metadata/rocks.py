@@ -15,7 +15,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from weakref import WeakSet
 
 from rocksdict import (
@@ -144,9 +144,9 @@ class RocksFolder:
         if self._prefetching is None:
             self._prefetching = ThreadPoolExecutor(_PREFETCH_THREADS, "prefetch")
         with contextlib.suppress(Exception):  # the lookup that follows reports the problem
-            await asyncio.get_running_loop().run_in_executor(
-                self._prefetching, self._opened().get, [*map(_absent_beside, keys)]
-            )
+            absent: list[Any] = [*map(_absent_beside, keys)]
+            loop = asyncio.get_running_loop()
+            await loop.run_in_executor(self._prefetching, self._opened().get, absent)
 
     def memory_bytes(self) -> int:
         """Return the memory of the write buffers, the cache and the open files."""

@@ -46,6 +46,8 @@ class EntryCache:
         self._entries: OrderedDict[Key, StoredEntry] = OrderedDict()
         self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
+        self.was_evicted = False
+        """Whether the memory budget has emptied the cache since its last read."""
         self.problem: str | None = None
         """The error that currently makes reads of the log fail, or None."""
 
@@ -91,10 +93,12 @@ class EntryCache:
             self._task.cancel()
             self._task = None
         self.evict()
+        self.was_evicted = False
         self.problem = None
 
     def evict(self) -> None:
         """Empty the cache."""
+        self.was_evicted = bool(self._entries)
         self._entries.clear()
         self._size_bytes = 0
         self._count()
@@ -118,6 +122,7 @@ class EntryCache:
             await self._clock.sleep(self._limits.read_retry_s)
         self._task = None
         self.problem = None
+        self.was_evicted = False
         for entry in reversed(found):  # so that the requested entry is evicted last
             if (entry.ledger_id, entry.entry_id) in self._waiting:
                 self.put(entry)

@@ -94,6 +94,8 @@ class OrderedTurn:
         entry = state.waiting[0][2]
         body = sender.cache.get(entry.key)
         if body is None:
+            # Other keys would take the permits each time, and the entry would be evicted again.
+            sender.reading |= sender.cache.was_evicted and sender.cache.problem is None
             return False
         if owner is None:
             capacity = min(capacity, sender.step)

@@ -70,6 +70,23 @@ async def test_an_evicted_entry_is_not_skipped_while_its_bookies_are_down():
         assert await subscriber.receive(12) == PAYLOADS
 
 
+async def test_other_keys_do_not_overtake_an_evicted_entry():
+    async with world() as made:
+        node = await made.broker(limits=TINY)
+        subscriber = await Subscriber.open(node, permits=1, kind=SubscriptionKind.KEY_SHARED)
+        publisher = await Publisher.open(node)
+        publisher.session.publish(publisher.batch(b"a1", b"a2", partition_keys=["a", "a"]))
+        await subscriber.receive(1)
+        await until_evicted(node)
+        node.broker.parts.cache._limit_bytes = 10_000
+        publisher.session.publish(publisher.batch(b"b1", partition_keys=["b"]))
+        await until(lambda: len(publisher.receipts) == 2)
+
+        subscriber.session.add_permits(1)
+
+        assert await subscriber.receive(2) == [b"a1", b"a2"]
+
+
 async def test_a_seek_forgets_the_evicted_entry():
     async with world() as made:
         node = await made.broker(limits=TINY)
