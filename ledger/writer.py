@@ -248,15 +248,17 @@ class LedgerWriter:
             return self._stop("a bookie reports that another process has fenced it for recovery")
         return self._fail_slot(slot, status)
 
-    def expects(self, target: Target) -> bool:
-        """Return whether replies from the target bookie still count.
+    def expects(self, target: Target, entry_id: EntryId) -> bool:
+        """Return whether the target bookie should still get this entry.
 
-        They count while the writer is running and the bookie has neither failed nor been replaced.
+        It should unless it has failed or been replaced. That includes the entries of a closed
+        ledger, because the audit would not notice a gap before the end of a copy (R18).
         """
         return (
             target.generation == self._generations[target.slot]
             and not self._failed >> target.slot & 1
-            and self.state not in (WriterState.STOPPED, WriterState.CLOSED)
+            and self.state is not WriterState.STOPPED
+            and (self.state is not WriterState.CLOSED or entry_id <= self.last_add_confirmed)
         )
 
     def _advance(self) -> Effects:

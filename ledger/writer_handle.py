@@ -246,7 +246,7 @@ class LedgerWriterHandle:
             return
         if (
             status is Status.OVERLOADED
-            and self._core.expects(target)
+            and self._core.expects(target, request.entry_id)
             and self._overload.hold(
                 target,
                 request,
@@ -260,7 +260,7 @@ class LedgerWriterHandle:
             self._execute(effects)
 
     def _send_held(self, held: HeldAdd) -> None:
-        if self._core.expects(held.target):
+        if self._core.expects(held.target, held.request.entry_id):
             on_reply = partial(self._on_reply, held.target, held.request, held.deadline_s)
             self._client.add_nowait(held.target.bookie, held.request, on_reply)
 
@@ -302,7 +302,8 @@ class LedgerWriterHandle:
         self._writers.by_id.pop(self.ledger_id, None)
         for cancel in self._cancels:
             cancel()
-        self._overload.cancel()
+        if self._core.state is not WriterState.CLOSED:
+            self._overload.cancel()
         if self._timer is not None:
             self._timer.cancel()
         while self._waiting:

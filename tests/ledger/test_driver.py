@@ -316,7 +316,24 @@ async def test_a_bookie_that_is_a_little_behind_in_many_ledgers_counts_as_failed
         await until(lambda: any(writer._core.failed_slots for writer in writers))
         for writer in writers:
             await writer.close()
-        assert store.writers.late_bytes.total() == 0
+        made.bookies["k3"].add_status = None
+        await until(lambda: store.writers.late_bytes.total() == 0)
+
+
+@pytest.mark.parametrize("replies_after_close", [False, True])
+async def test_a_close_leaves_no_gap_at_an_overloaded_bookie(replies_after_close) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        store = made.new_store(limits=replace(LIMITS, overload_pause_min_s=0.05))
+        writer = await store.create(THREE)
+        bookie = made.bookies["k3"]
+        bookie.script.extend([Status.OK, Status.OVERLOADED])
+        bookie.held = replies_after_close
+        await fill(writer, 3)
+
+        await writer.close()
+        bookie.release()
+
+        await until(lambda: len(bookie.ledger(writer.ledger_id).entries) == 3)
 
 
 async def test_a_bookie_without_space_for_too_long_is_replaced() -> None:
