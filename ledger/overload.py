@@ -10,16 +10,29 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from ledger.limits import LedgerLimits
-from ledger.wire import AddRequest
+from ledger.wire import AddRequest, Status
 from ledger.writer import Target
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 
 NEVER_REFUSED: Final = -1.0
+
+
+async def retry_while_overloaded(
+    status: Status, add: Callable[[], Awaitable[Status]], clock: Clock, limits: LedgerLimits
+) -> Status:
+    """Return the final status of an add that has no writer, given that of its first attempt."""
+    pause_s = limits.overload_pause_min_s
+    deadline_s = clock.monotonic_s() + limits.overload_timeout_s
+    while status is Status.OVERLOADED and clock.monotonic_s() < deadline_s:
+        await clock.sleep(pause_s)
+        pause_s = min(pause_s * 2, limits.overload_pause_max_s)
+        status = await add()
+    return status
 
 
 class HeldAdd(NamedTuple):

@@ -12,12 +12,14 @@ from collections import deque
 from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from ledger.bookie_client import BookieClient
 from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES
 from ledger.health import BookieHealth
 from ledger.limits import LedgerLimits
+from ledger.overload import retry_while_overloaded
 from ledger.wire import AddRequest, Status
 from magnetar.errors import AlreadyExists, LedgerError
 from magnetar.ids import NO_ENTRY_ID, BookieId, EntryId
@@ -111,16 +113,11 @@ class WholeWriter:
         self._pending_bytes += len(request.body)
 
     async def _drain(self, max_bytes: int, max_adds: int) -> None:
-        limits = self._limits
         while self._pending_bytes > max_bytes or len(self._pending) > max_adds:
             bookie, request, reply = self._pending.popleft()
             self._pending_bytes -= len(request.body)
-            status, delay_s = await reply, limits.overload_pause_min_s
-            deadline_s = self._clock.monotonic_s() + limits.overload_timeout_s
-            while status is Status.OVERLOADED and self._clock.monotonic_s() < deadline_s:
-                await self._clock.sleep(delay_s)
-                delay_s = min(delay_s * 2, limits.overload_pause_max_s)
-                status = await self._client.add(bookie, request)
+            add = partial(self._client.add, bookie, request)
+            status = await retry_while_overloaded(await reply, add, self._clock, self._limits)
             if status is not Status.OK:
                 self._health.failed(bookie)
                 raise LedgerError(

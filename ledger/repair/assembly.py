@@ -55,5 +55,6 @@ class RepairParts:
             self.roster.now,
             self._counters,
             self.clock,
+            self.ledgers.limits,
             bytes_per_second,
         )

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
+from ledger.limits import LedgerLimits
+from ledger.overload import retry_while_overloaded
 from ledger.range_reader import RangeReader
 from ledger.repair.plan import Copy
 from ledger.repair.roster import Roster
@@ -59,6 +62,7 @@ class Copier:
         roster: Callable[[], Roster],
         counters: CopyCounters,
         clock: Clock,
+        limits: LedgerLimits,
         bytes_per_second: float,
     ) -> None:
         self._client = client
@@ -66,6 +70,7 @@ class Copier:
         self._roster = roster
         self._counters = counters
         self._clock = clock
+        self._limits = limits
         self._throttle = Throttle(clock, bytes_per_second)
         self._fills = asyncio.Semaphore(_FILLS_AT_ONCE)
         self._checks = asyncio.Semaphore(_CHECKS_AT_ONCE)
@@ -151,22 +156,7 @@ class Copier:
         # in the space that it reserves for recovery, so check first.
         if not self._roster().is_writable(bookie):
             raise RepairIncomplete(f"bookie {bookie} is down or read-only")
-        statuses = await asyncio.gather(
-            *(
-                self._client.add(
-                    bookie,
-                    AddRequest(
-                        ledger_id,
-                        entry.entry_id,
-                        entry.last_add_confirmed,
-                        recovery=True,
-                        body=entry.body,
-                        digest=entry.digest,
-                    ),
-                )
-                for entry in entries
-            )
-        )
+        statuses = await asyncio.gather(*(self._add(ledger_id, bookie, entry) for entry in entries))
         for entry, status in zip(entries, statuses, strict=True):
             if status is not Status.OK:
                 self.failing.add(bookie)
@@ -177,3 +167,16 @@ class Copier:
         size_bytes = sum(len(entry.body) for entry in entries)
         self._counters.copied_bytes += size_bytes
         await self._throttle.spend(size_bytes)
+
+    async def _add(self, ledger_id: LedgerId, bookie: BookieId, entry: StoredEntry) -> Status:
+        """Wait for an overloaded bookie, because a new attempt would read its whole copy again."""
+        request = AddRequest(
+            ledger_id,
+            entry.entry_id,
+            entry.last_add_confirmed,
+            recovery=True,
+            body=entry.body,
+            digest=entry.digest,
+        )
+        add = partial(self._client.add, bookie, request)
+        return await retry_while_overloaded(await add(), add, self._clock, self._limits)

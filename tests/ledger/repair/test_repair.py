@@ -72,13 +72,25 @@ async def test_a_refused_entry_postpones_the_repair(world, parts):
     ledger = await written(world)
     lost, spare = first_and_spare(world, ledger)
     await take_down(world, parts, lost)
-    world.bookies[spare].script.append(Status.OVERLOADED)
+    world.bookies[spare].add_status = Status.OVERLOADED
 
     with pytest.raises(RepairIncomplete, match="OVERLOADED"):
         await parts.repairer.repair(ledger.ledger_id)
 
     assert (await world.ledgers.get(ledger.ledger_id))[0] == ledger
+    world.bookies[spare].add_status = None
     assert spare in (await parts.repairer.repair(ledger.ledger_id)).bookies
+
+
+async def test_a_repair_waits_for_a_bookie_that_is_briefly_out_of_memory(world, parts):
+    ledger = await written(world)
+    lost, spare = first_and_spare(world, ledger)
+    await take_down(world, parts, lost)
+    world.bookies[spare].script.extend([Status.OK, Status.OVERLOADED] * 8)
+
+    assert spare in (await parts.repairer.repair(ledger.ledger_id)).bookies
+
+    assert entries_on(world, spare, ledger) == entries_on(world, lost, ledger)
 
 
 async def test_a_spare_in_the_rack_of_the_lost_bookie_is_preferred():
