@@ -40,6 +40,7 @@ MAX_SUSPECTS: Final = 500_000
 """The most old objects in one pause. A cycle that needs more than this is never freed."""
 
 _NEVER: Final = (1 << 31) - 1
+_YOUNG_CHECKS: Final = 20
 _REGION_BITS: Final = 16
 _OBJECT_BITS: Final = 5
 """An object that can be part of a cycle has at least 32 bytes."""
@@ -52,6 +53,11 @@ class GarbageCollector:
         gc.collect()
         gc.freeze()
         gc.set_threshold(YOUNG_OBJECTS, 1, _NEVER)
+        # Python 3.14.0 to 3.14.4 have no third threshold. Their automatic collections, and those
+        # of generation 1, can mark the whole heap in one pause.
+        self._is_incremental = gc.get_threshold()[2] != _NEVER
+        if self._is_incremental:
+            gc.set_threshold(0)
         gc.enable()
         self._frozen_blocks = sys.getallocatedblocks()
         self._live_blocks = 0
@@ -65,10 +71,18 @@ class GarbageCollector:
         # Python subtracts freed objects from its count, so new objects that replace old ones would
         # make the young generation as large as the heap.
         while True:
-            await asyncio.sleep(YOUNG_INTERVAL_S)
-            gc.collect(1)
+            await self._wait_for_young_objects()
+            gc.collect(0 if self._is_incremental else 1)
             if self._limit_bytes is not None and 2 * resident_bytes() > self._limit_bytes:
                 await asyncio.to_thread(return_freed_memory)
+
+    async def _wait_for_young_objects(self) -> None:
+        """Wait for an interval. Without automatic collections, many new objects end it early."""
+        checks = _YOUNG_CHECKS if self._is_incremental else 1
+        for _ in range(checks):
+            await asyncio.sleep(YOUNG_INTERVAL_S / checks)
+            if gc.get_count()[0] >= YOUNG_OBJECTS:
+                return
 
     async def _collect_old_forever(self) -> None:
         while True:

@@ -21,7 +21,7 @@ class Topic:
 
 def old_garbage(blocks):
     topic = Topic(blocks)
-    gc.collect(1)
+    gc.collect()
     return weakref.ref(topic)
 """
 
@@ -89,7 +89,7 @@ def test_the_garbage_of_a_large_heap_is_freed_in_small_collections() -> None:
             early.cycle = late
             late.cycle = early
         del early, late
-        gc.collect(1)
+        gc.collect()
         del topics[::2]
         sizes = []
         gc.callbacks.append(count_objects)
@@ -110,4 +110,27 @@ def test_python_never_starts_a_full_collection() -> None:
         before = gc.get_stats()[2]["collections"]
         live = [[] for _ in range(300_000)]
         assert gc.get_stats()[2]["collections"] == before
+    """)
+
+
+def test_the_frequent_collections_leave_old_objects_alone() -> None:
+    """The incremental collector of Python 3.14.0 to 3.14.4 would mark the heap in one pause."""
+    run("""
+        garbage_collection.YOUNG_OBJECTS = 100
+        garbage_collection.YOUNG_INTERVAL_S = 0
+        collector = GarbageCollector()
+        old = old_garbage(0)
+
+        async def allocate():
+            collecting = asyncio.create_task(collector.run())
+            live = []
+            for _ in range(100):
+                live += [[] for _ in range(1_000)]
+                await asyncio.sleep(0)
+            assert not collecting.done()
+
+        young = weakref.ref(Topic(0))
+        asyncio.run(allocate())
+        assert young() is None
+        assert old() is not None
     """)
