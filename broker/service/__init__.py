@@ -8,6 +8,7 @@
 - `doctor`: the rules that turn statistics into findings.
 - `monitoring`: recent rates, and the sizes and backlogs of unloaded topics.
 - `health`: the broker's health checks.
+- `port_memory`: the ports' shares of the memory budget.
 - `context`: the dependencies that a broker is given.
 - `parts`: creates and connects the components, and registers the features.
 - `runner`: starts and stops the components.

@@ -72,6 +72,7 @@ from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.ledger_census import LedgerCensus
 from broker.service.monitoring.stored_states import StoredStates
 from broker.service.monitoring.tenant_usage import TenantUsageExchange
+from broker.service.port_memory import PortMemory
 from broker.service.redrives import Redrives
 from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.context import TopicContext
@@ -79,7 +80,6 @@ from broker.topic.factory import TopicFactory
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.topic.log.tail_cache import TailCache
-from broker.topic.memory.budget import BrokerMemory
 from broker.topic.meters import MeterRegistry
 from broker.topic.publishing.publishing import TopicCounters
 from broker.topic.rates.tenant_quota import TenantQuotas
@@ -116,7 +116,7 @@ class BrokerParts:
 
     def __init__(self, context: BrokerContext) -> None:
         self._context = context
-        self.memory = BrokerMemory(context.settings)
+        self.memory = PortMemory(context.settings)
         self.offloading = _offloading(context)
         self._build_metadata_views(context)
         self._build_topic_factory(context)

@@ -270,6 +270,10 @@ PROMISES: dict[str, dict[str, str]] = {
         "a publish never waits for another site": REPLICATED,
         "Every message arrives once": REPLICATED,
     },
+    "operating/sizing.md": {
+        "a tenant always leaves room for the other tenants": "broker/topic/memory/budget::"
+        "a_tenant_that_has_filled_its_share_leaves_room_for_another"
+    },
     "operating/troubleshooting.md": {
         "No message is lost while other copies exist": (
             "chaos/set_back::a_bookie_restored_from_a_snapshot_loses_no_acknowledged_message"

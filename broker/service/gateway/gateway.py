@@ -23,7 +23,7 @@ from broker.service.gateway.values import (
     Received,
     ReceiveOptions,
 )
-from broker.topic.memory.budget import REQUEST_COPIES
+from broker.service.port_memory import REQUEST_COPIES
 from broker.topic.memory.share import Account
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.subscription_name import check_name

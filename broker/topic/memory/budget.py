@@ -17,19 +17,15 @@ from broker.topic.rates.byte_budget import TOPIC_SHARE
 from magnetar.setting import values_of
 
 DEFAULT_BUDGET_BYTES: Final = 512 << 20
-REQUEST_COPIES: Final = 3
-"""A request to the gateway holds its messages as they were received, parsed and converted."""
-SOCKET_READ_AHEAD_BYTES: Final = 1 << 20
-MIN_SOCKET_READ_AHEAD_BYTES: Final = 64 << 10
 
 
 class BrokerMemory:
-    """The shares of one broker. A limit that an operator has set is guaranteed in full."""
+    """The shares that topics use. A limit that an operator has set is guaranteed in full."""
 
     def __init__(self, settings: BrokerSettings) -> None:
         limits = settings.limits
         self.budget_bytes = budget = limits.memory_budget_bytes or DEFAULT_BUDGET_BYTES
-        explicit = {
+        self._explicit = explicit = {
             key: int(value) for key, value in values_of(settings) if key in settings.explicit_keys
         }
         self._shares: dict[str, MemoryShare] = {}
@@ -50,31 +46,6 @@ class BrokerMemory:
         self._shares["writes"] = self.writes
         self.waiting = self._share("grpc_batches", min_bytes=budget // 16, max_bytes=budget // 4)
         """The batches of the SDK and of peers that wait for their topics."""
-        self.pulsar = self._share(
-            "pulsar_batches",
-            min_bytes=budget // 64,
-            max_bytes=budget // 8,
-            needed_bytes=2 * explicit.get("pulsar.pending_bytes", 0),
-        )
-        self.kafka = self._share("kafka_requests", min_bytes=budget // 64, max_bytes=budget // 8)
-        self.mqtt = self._share("mqtt_requests", min_bytes=budget // 64, max_bytes=budget // 16)
-        self.exchanges = self._share(
-            "exchanges",
-            min_bytes=budget // 64,
-            max_bytes=min(settings.exchanges.pending_bytes, budget // 4),
-            needed_bytes=explicit.get("exchanges.pending_bytes", 0),
-        )
-        self.gateway = self._share(
-            "gateway_requests",
-            min_bytes=budget // 16,
-            max_bytes=budget // 4,
-            needed_bytes=(REQUEST_COPIES + 1) * explicit.get("gateway.pending_bytes", 0),
-        )
-        self.gateway_queue = self._share(
-            "waiting_gateway_requests",
-            min_bytes=budget // 64,
-            max_bytes=min(settings.gateway.pending_bytes, budget // 2),
-        )
         self.forwarding = self._share(
             "forwarding",
             min_bytes=budget // 64,
@@ -104,13 +75,6 @@ class BrokerMemory:
     def waiting_producers(self) -> int:
         """The number of producers and connections that wait for their turn in a share."""
         return sum(share.waiting for share in self._shares.values())
-
-    @property
-    def socket_read_ahead_bytes(self) -> int:
-        """How much a connection may receive beyond the request that is being handled."""
-        if self.writes.has_waiters or self.kafka.has_waiters or self.exchanges.has_waiters:
-            return MIN_SOCKET_READ_AHEAD_BYTES
-        return SOCKET_READ_AHEAD_BYTES
 
     def _share(
         self, use: str, *, min_bytes: int, max_bytes: int, needed_bytes: int = 0

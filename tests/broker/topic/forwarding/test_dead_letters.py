@@ -196,7 +196,7 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
         await until(lambda: source.subscription.backlog_messages == 3)
 
         assert await dead_payloads(node) == [b"other", b"no key"]
-        assert source.queue.messages_aside == 3
+        await until(lambda: source.queue.messages_aside == 3)  # each retry takes them out briefly
         await until(
             lambda: "max_message_size_bytes" in source.topic.forward_queues.problems.get("s", "")
         )

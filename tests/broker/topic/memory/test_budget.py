@@ -2,16 +2,16 @@
 
 import asyncio
 
+from broker.service.port_memory import PortMemory
 from broker.settings import MIB, BrokerSettings
 from broker.topic.memory import read_ahead, share
-from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
 from magnetar.setting import with_settings
 from tests.broker.world import settle, until
 
 
 def memory_with(values):
-    return BrokerMemory(with_settings(BrokerSettings("b1", explicit_keys={*values}), values))
+    return PortMemory(with_settings(BrokerSettings("b1", explicit_keys={*values}), values))
 
 
 def fill(use, tenant="a"):
