@@ -72,8 +72,8 @@ PARTS: Final = {
         "Brokers, 48 topics",
         tier="broker",
         servers=(1, 2, 4),
-        cores=0.1,
-        settle_s=30,
+        cores=0.12,
+        settle_s=25,
         pending_batches=(1, 1, 1),
         batch_messages=64,
     ),
@@ -81,15 +81,15 @@ PARTS: Final = {
         "Bookies, 48 topics",
         tier="bookie",
         servers=(3, 6),
-        cores=0.04,
-        settle_s=10,
+        cores=0.05,
+        settle_s=15,
         pending_batches=(2, 4),
     ),
     "striped": Part(
         "Bookies, one striped topic",
         tier="bookie",
         servers=(3, 6),
-        cores=0.04,
+        cores=0.05,
         settle_s=5,
         pending_batches=(56, 112),
         topics=1,
@@ -137,7 +137,7 @@ async def _round(cluster: LimitedCluster, part: Part, seconds: float) -> dict[st
         load = Load(cluster, client, batch_messages=part.batch_messages)
         await load.open(part.topics)
         cluster.limit_cpu(part.names(cluster), part.cores)
-        async with in_background(load.consume()):
+        async with in_background(load.consume(), cluster.recycle_page_cache()):
             async with in_background(load.saturate(pending_batches=part.pending_batches[0])):
                 await asyncio.sleep(WARM_UP_S)
                 steps = [await _sample(cluster, load, part, seconds)]
@@ -224,7 +224,7 @@ def _arguments() -> argparse.Namespace:
     )
     parser.add_argument("parts", nargs="*", default=[*PARTS], help="default: all")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=8, help="length of one measurement")
+    parser.add_argument("--seconds", type=float, default=15, help="length of one measurement")
     parser.add_argument("--cores", type=float, help="each limited server's share of a core")
     parser.add_argument("--settle-s", type=int, help="wait between growing and measuring")
     parser.add_argument("--name", default="scale-out", help="name of the files in bench/results")

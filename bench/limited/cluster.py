@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import signal
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +18,8 @@ from bench.percentiles import Figures
 from bench.profile import processor_s
 from demo.cluster import READY, ROOT, ProcessCluster
 
+RECYCLE_S: Final = 0.25
+KEPT_BYTES: Final = 4 << 20
 READY_LIMIT_S: Final = 120
 """Servers start while the load keeps the machine busy."""
 
@@ -47,6 +50,19 @@ class LimitedCluster(ProcessCluster):
         """Return the CPU time of each server, and of this process as `clients`."""
         servers = {name: processor_s(child.pid) for name, child in self.children.items()}
         return servers | {"clients": processor_s(os.getpid())}
+
+    async def recycle_page_cache(self) -> None:
+        """Keep dropping the bookies' logs from the page cache, so that writes reuse those pages.
+
+        In a virtual machine, a write to a page that was long unused can cost five times as much.
+        """
+        while True:
+            await asyncio.sleep(RECYCLE_S)
+            for path in self.directory.glob("bookie-*/log/*"):
+                with suppress(OSError), path.open("rb") as file:
+                    # The end of the file may still be written.
+                    if (size_bytes := path.stat().st_size - KEPT_BYTES) > 0:
+                        os.posix_fadvise(file.fileno(), 0, size_bytes, os.POSIX_FADV_DONTNEED)
 
     def ended(self) -> list[str]:
         """Return a sentence about each server that no longer runs."""
