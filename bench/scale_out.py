@@ -56,8 +56,8 @@ class Part:
     pending_batches: tuple[int, ...]
     """Each topic's unconfirmed batches, for each number of servers.
 
-    They grow with the bookies, so that each bookie has the same queue, and thus equally large
-    commits. They do not grow with the brokers, which would save work by grouping them.
+    They grow with the servers, so that each server has the same queue. With a shorter one, fewer
+    batches would share a frame or a commit.
     """
     batch_messages: int = 120
     topics: int = 48
@@ -72,10 +72,9 @@ PARTS: Final = {
         "Brokers, 48 topics",
         tier="broker",
         servers=(1, 2, 4),
-        cores=0.12,
-        settle_s=25,
-        pending_batches=(1, 1, 1),
-        batch_messages=64,
+        cores=0.1,
+        settle_s=30,
+        pending_batches=(1, 2, 4),
     ),
     "bookies": Part(
         "Bookies, 48 topics",

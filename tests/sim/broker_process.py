@@ -218,7 +218,7 @@ class ClientConnection:
                 has_budget = self._process.world.config.memory_budget_bytes
                 if self._unpublished or (has_budget and self._producer.congested):
                     if not self._unpublished:
-                        self._spawn(self._guard(self._publish_waiting(self._producer)))
+                        self._spawn(self._publish_waiting(self._producer))
                     self._unpublished.append(message)
                     return
                 try:
@@ -247,10 +247,13 @@ class ClientConnection:
                 )
 
     async def _publish_waiting(self, producer: ProducerSession) -> None:
-        while self._unpublished:
-            await producer.ready()
-            for batch in self._unpublished.pop(0).batches:
-                producer.publish(batch)
+        try:
+            while self._unpublished:
+                await producer.ready()
+                for batch in self._unpublished.pop(0).batches:
+                    producer.publish(batch)
+        except MagnetarError as error:
+            self._end(error)
 
     def _deliver(self, found: list[Delivery]) -> None:
         if self._consumer is not None:
