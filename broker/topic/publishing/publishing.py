@@ -219,6 +219,8 @@ class Publishing:
 
     def holds(self, session: ProducerSession) -> bool:
         """Return whether reading from this producer's stream must pause."""
+        if self._host.closing:  # it drops all batches, and `until_released` would not wait
+            return False
         writes = self._log.memory.writes
         is_low = writes.taken_bytes * TOPIC_SHARE <= writes.min_bytes
         return self._topic_holds(session) or not (is_low or self._has_memory_for(session))

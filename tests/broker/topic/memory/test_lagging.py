@@ -101,6 +101,21 @@ async def test_a_seek_forgets_the_evicted_entry():
         assert await subscriber.receive(17) == PAYLOADS[:5] + PAYLOADS
 
 
+async def test_a_closing_topic_is_not_congested_or_its_own_producers_would_spin():
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node)
+        topic = await node.topic()
+
+        with node.broker.memory.writes.holding("public", 1 << 30):
+            assert publisher.session.congested
+            topic.closing = True
+            await publisher.session.ready()
+            assert not publisher.session.congested
+
+        topic.closing = False
+
+
 async def test_a_closed_topic_returns_its_memory():
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(tail_cache_bytes=0))
