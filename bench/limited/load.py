@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import chain, cycle
@@ -131,14 +131,18 @@ class Load:
         self._consumed = 0
         self._not_queued = 0
 
-    async def open(self, topics: int, prefix: str = "load") -> None:
+    async def open(
+        self, topics: int, prefix: str = "load", *, consuming: Sequence[Client] = ()
+    ) -> None:
+        consumer_clients = cycle(consuming or [self._client])
+
         async def open_topic(topic: str) -> None:
             producer = await self._client.create_producer(
                 topic, batching_max_messages=self._batch_messages
             )
             assert isinstance(producer, Producer)
             await self._client.admin.subscriptions.create(topic, KEEPER)
-            self._consumers.append(await self._client.subscribe(topic, "bench"))
+            self._consumers.append(await next(consumer_clients).subscribe(topic, "bench"))
             self.publishers[topic] = Publisher(producer, self._batch_messages)
             await self.publishers[topic].publish(1)
 

@@ -33,7 +33,9 @@ LAGGING_PUBLISHED_PER_S: Final = 1_000
 
 BUSY_TOPICS: Final = 100
 BUSY_BATCH_MESSAGES: Final = 8
-BROKER_CORES: Final = 0.25
+BROKER_CORES: Final = 0.2
+CONSUMING_CLIENTS: Final = 4
+"""On the call of the producers, consumers would fall behind, and the peak could not last."""
 PEAK_WINDOWS: Final = (8, 32)
 """The peak is the best rate of closed loops with these numbers of pending batches per topic."""
 WARM_UP_S: Final = 3
@@ -180,10 +182,19 @@ async def triple_load(trial: Trial, client: Client) -> None:
 
     The ratio is that of the last two thirds, when queues have grown and sends may time out.
     """
-    cluster = trial.cluster
-    load = Load(cluster, client, batch_messages=BUSY_BATCH_MESSAGES)
+    load = Load(trial.cluster, client, batch_messages=BUSY_BATCH_MESSAGES)
     trial.status = load.counts
-    await load.open(BUSY_TOPICS)
+    async with AsyncExitStack() as stack:
+        consuming = [
+            await stack.enter_async_context(connected(trial.cluster))
+            for _ in range(CONSUMING_CLIENTS)
+        ]
+        await load.open(BUSY_TOPICS, consuming=consuming)
+        await _offer_triple_load(trial, load)
+
+
+async def _offer_triple_load(trial: Trial, load: Load) -> None:
+    cluster = trial.cluster
     cluster.limit_cpu(cluster.broker_names, BROKER_CORES)
     async with in_background(load.consume()):
         peaks = []

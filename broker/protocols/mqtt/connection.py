@@ -45,6 +45,7 @@ MAX_PENDING_BYTES: Final = 512 << 10
 """The credit for requests without a response, beyond which the socket is not read."""
 MIN_PENDING_BYTES: Final = 32 << 10
 """The credit that a connection has even if the broker's memory budget is used up."""
+UNCOUNTED_BYTES: Final = 2 << 10
 REQUEST_OVERHEAD_BYTES: Final = 512
 CREDIT_STEP_BYTES: Final = 64 << 10
 MAX_UNREAD_BYTES: Final = MAX_MESSAGE_SIZE_BYTES + (8 << 20)
@@ -81,9 +82,9 @@ class MqttConnection(asyncio.Protocol):
         self._ping_timer: asyncio.TimerHandle | None = None
         self._connack: Properties = {}
         self._max_packet_bytes = MAX_CONNECT_BYTES
-        self._number = self._taken_bytes = 0
+        self._number = self._pending_bytes = self._taken_bytes = 0
         self._pending = Account(broker.memory.mqtt, tenant="")
-        """Counts the credit of the requests that have no response yet."""
+        """Counts `_pending_bytes` in the memory budget, once they exceed `UNCOUNTED_BYTES`."""
         self._silence_s = self._heard_s = 0.0
         self._is_accepted = self._is_read_paused = self._is_write_paused = self.closed = False
         self._is_login_slow = False
@@ -198,7 +199,7 @@ class MqttConnection(asyncio.Protocol):
                         Reason.PACKET_TOO_LARGE,
                         f"a packet has {end - at:,} bytes; the limit is {self._max_packet_bytes:,}",
                     )
-                is_large = self._pending.size_bytes + end - at > MIN_PENDING_BYTES
+                is_large = self._pending_bytes + end - at > MIN_PENDING_BYTES
                 if is_large and self._lacks_memory(received[at]):
                     break
                 if self._memory_wait is not None:
@@ -237,7 +238,7 @@ class MqttConnection(asyncio.Protocol):
         """Pause or resume reading, according to the credit."""
         must_wait = (
             (self._logging_in is not None and (bool(self._received) or not self._is_login_slow))
-            or self._pending.size_bytes >= MAX_PENDING_BYTES
+            or self._pending_bytes >= MAX_PENDING_BYTES
             or self._memory_wait is not None
             or (self._link is not None and not self._link.has_room(self))
         )
@@ -288,12 +289,10 @@ class MqttConnection(asyncio.Protocol):
                     self._use(CONSUME)
             if kind not in (Event.PUBACK, Event.PUBCOMP):  # these get no response
                 event.credit_bytes = len(body) + aliased_bytes + REQUEST_OVERHEAD_BYTES
-                self._add_pending(event.credit_bytes)
+                self._pending_bytes += event.credit_bytes
+                if self._pending_bytes > UNCOUNTED_BYTES and not self.closed:
+                    self._pending.set(self._pending_bytes)
             self._link.submit(self._number, event)
-
-    def _add_pending(self, size_bytes: int) -> None:
-        if not self.closed:
-            self._pending.set(max(self._pending.size_bytes + size_bytes, 0))
 
     def _may_publish(self, event: Event) -> bool:
         (principal, topic, rights), message = self._login, event.message
@@ -409,7 +408,9 @@ class MqttConnection(asyncio.Protocol):
         if kind == Event.PUBLISH:
             self._deliver(event)
             return
-        self._add_pending(-event.credit_bytes)
+        self._pending_bytes -= event.credit_bytes
+        if self._pending.size_bytes:
+            self._pending.set(max(self._pending_bytes, 0))
         can_refuse = self._is_v5 and event.packet_id and event.reason != Reason.SERVER_UNAVAILABLE
         if event.problem and not can_refuse:
             self.end(Refusal(Reason(event.reason), event.problem))

@@ -178,7 +178,8 @@ class ConsumerStream:
             self._writer.put(last_message_frame(request_id, last))
 
     def _backlog_bytes(self) -> int:
-        if self._account is not None and self._unsent.pauses(self._account, self._drained):
+        begins_frame = self._session is not None and not self._session.outgoing_bytes
+        if begins_frame and self._account and self._unsent.pauses(self._account, self._drained):
             return self._max_backlog_bytes
         return self._writer.pending_bytes
 

@@ -678,6 +678,7 @@ class ProducerCore:
         left = self.seconds_to_expiry()
         if left is None or left > 0:
             return []
+        self._withheld_batches = 0
         self._last_timed_out = max(self._last_timed_out, self._last_added)
         self._last_added = self._last_acknowledged
         return self.fail_all(

@@ -106,7 +106,7 @@ class Intake:
             taken, error = take_batch(self._waiting, MAX_BATCH_BYTES, topic_max_bytes), None
             try:
                 await self._store(
-                    [one.message for one in taken], sum(waiting.size_bytes for waiting in taken)
+                    [one.message for one in taken], sum([waiting.size_bytes for waiting in taken])
                 )
             except MagnetarError as failure:  # the batch may have reached the log all the same
                 error, self._end_ordinal = failure, self._host.log.next_ordinal
