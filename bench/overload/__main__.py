@@ -12,6 +12,7 @@ confirmed message, and serves normally afterwards. The logs stay in build/bench.
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import resource
@@ -79,6 +80,7 @@ def main() -> int:
         parser.error(f"unknown part: {', '.join(sorted(unknown))}")
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+    gc.set_threshold(50_000, 1, 1_000_000)  # a full collection would pause the load for seconds
     failures = []
     for part in options.parts:
         result: dict[str, Any] = {"about": about()}
