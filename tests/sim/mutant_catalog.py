@@ -1544,7 +1544,7 @@ CATALOG: tuple[Mutant, ...] = (
         (
             "broker/topic/log/log_reader.py",
             "self._next_ordinal = self._buffer[0].first_ordinal",
-            "self._ledger_id, self._entry_id = self._buffer[-1].position",
+            "self._entry_id = self._buffer[-1].entry_id",
         ),
         workload="cluster",
     ),
