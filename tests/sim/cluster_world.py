@@ -214,7 +214,8 @@ class ClusterWorld(World):
         owner = self.owner_process()
         if not isinstance(owner, BrokerProcess):
             return None
-        owner.wants_to_stop, owner.wants_to_drain = stop, not stop
+        owner.wants_to_stop |= stop  # a drain cannot take back a stop that has begun
+        owner.wants_to_drain = not stop
         return lambda: setattr(owner, "wants_to_drain", False)
 
     # --- the end ----------------------------------------------------------------------------
