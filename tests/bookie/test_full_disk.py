@@ -83,7 +83,7 @@ async def test_deleting_what_was_consumed_frees_space_though_the_file_in_use_hol
 
 async def test_files_are_short_on_a_small_disk() -> None:
     assert BookieLimits().fitted(64 * MEGABYTE).file_bytes == 2 * MEGABYTE
-    assert BookieLimits().fitted(1 << 40).file_bytes == BookieLimits().file_bytes
+    assert BookieLimits().fitted(1 << 40) == BookieLimits(max_unindexed_bytes=96 << 20)
 
 
 async def test_a_bookie_set_read_only_by_an_operator_takes_no_state_either() -> None:
