@@ -695,7 +695,8 @@ class BrokerLimits:
         64 * KIB,
         64 * GIB,
         "Maximum bytes per topic that are being written to bookies. Above it, the topic's"
-        " producers wait.",
+        " producers wait. Unless it is set, `memory_budget_bytes` lowers it to about a 64th of"
+        " that budget.",
     )
     read_ahead_bytes: int = setting(
         MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
