@@ -699,7 +699,10 @@ class BrokerLimits:
         " that budget.",
     )
     read_ahead_bytes: int = setting(
-        MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
+        2 * MIB,
+        64 * KIB,
+        64 * MIB,
+        "Maximum bytes that a subscription reads ahead of its consumers.",
     )
     read_ahead_entries: int = setting(
         1_000,
