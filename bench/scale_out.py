@@ -73,7 +73,7 @@ PARTS: Final = {
         tier="broker",
         servers=(1, 2, 4),
         cores=0.1,
-        settle_s=30,
+        settle_s=60,
         pending_batches=(1, 2, 4),
     ),
     "bookies": Part(
