@@ -98,11 +98,20 @@ async def test_messages_acknowledgements_and_grants_follow_a_failover(both, toke
             assert (await (await app.subscribe(topic, "s")).receive(30_000)).data == b"open"
 
 
-async def test_a_new_token_of_a_peer_renews_its_open_links(both, monkeypatch):
+@pytest.fixture
+def quick_renewals(monkeypatch):
     monkeypatch.setattr("magnetar.links.renewals.MAX_PAUSE_S", 0.02)
+
+
+async def test_a_new_token_of_a_peer_renews_its_open_links(quick_renewals, both):
     east, west = both
     async with client(east, ROOT) as root:
         await (await root.create_producer("t")).send(b"1")
+
+    async def copied():
+        return (await west.admin.topics.stats("t")).messages
+
+    await eventually(copied, 1)
     await until(
         lambda: any(
             one.operation == REPLICATE for one in admitted(west.node, west.other, role="root")
