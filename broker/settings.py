@@ -946,6 +946,12 @@ class BrokerLimits:
     waiting_producers_per_topic: int = setting(
         1_000, 1, 1_000_000, "Maximum number of producers waiting for exclusive access, per topic."
     )
+    skipped_retention_s: float = setting(
+        3_600.0,
+        0,
+        604_800,
+        "How long a topic keeps the unread messages that its first subscription has skipped.",
+    )
     subscriptions_per_topic: int = setting(
         10_000, 1, 10_000_000, "Maximum number of subscriptions per topic."
     )

@@ -135,6 +135,8 @@ OFFLOAD: Final = 13
 """The format version from which the ledgers of topics can be in an object store."""
 BACKUPS: Final = 13
 """The format version from which brokers take part in backups."""
+SKIPPED_MESSAGES: Final = 14
+"""The format version from which a topic stores what its first subscription has skipped."""
 STATE_SNAPSHOTS: Final = 14
 """The format version from which one entry of a state ledger can hold a whole snapshot."""
 OUTER_GUARDS: Final = 14

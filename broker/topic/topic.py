@@ -50,11 +50,12 @@ from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.backlog_quota import BacklogQuota
 from broker.topic.retention.backlog_summary import BacklogSummary
 from broker.topic.retention.expiry_timer import ExpiryTimer
-from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, Holds
+from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, SKIPPED, Holds
 from broker.topic.retention.memory_keeper import MemoryKeeper
 from broker.topic.retention.offloader import Offloader
 from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.retention.retention import Retention
+from broker.topic.retention.skipped import SkippedMessages
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
@@ -96,6 +97,7 @@ from magnetar.errors import (
 from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
+from magnetar.unread import NO_UNREAD
 from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
@@ -148,6 +150,7 @@ class Topic:
         self.owed = OwedKeeper(self, context.compaction)
         self.offloader = Offloader(self, context.offload)
         self.holds = Holds(self)
+        self.skipped = SkippedMessages(self, clock, limits.skipped_retention_s)
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
         self.backlogs = BacklogSummary(log, self.holds, self.compactor, self.owed.runs)
@@ -430,6 +433,7 @@ class Topic:
         session.skipped_messages = skipped
         if subscription.is_new and is_later_topic(request, self.log.managed.record.created_ms):
             session.missed_messages = self.log.messages_between(0, subscription.start)
+        session.unread, subscription.unread = subscription.unread, NO_UNREAD
         subscription.is_new = False
         return session
 
@@ -459,6 +463,7 @@ class Topic:
         if name not in self.state.subscriptions:
             self._refuse_if_deleted(request)
             self.check_subscription_limit()
+            await self.skipped.find_first()
             floor = await self._first_ordinal(request)
             if request.start_ordinal is not None:
                 floor = min(request.start_ordinal, self.log.end_ordinal)
@@ -530,7 +535,9 @@ class Topic:
         """
         found = self.state.subscriptions.get(name)
         if found is None:
+            unread = self.skipped.subscribing(name, floor) if durable else NO_UNREAD
             found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
+            found.unread = unread
             found.created_ms = created_ms or found.created_ms
             found.is_new = True
             created = SubscriptionCreated(name, kind, floor, found.created_ms)
@@ -547,6 +554,7 @@ class Topic:
         It starts at the ordinal (message number) `floor`. This method does not wait until the
         subscription is stored.
         """
+        self.skipped.subscribing(name, floor)
         record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
         added = self.state.subscriptions[name] = self._restored_subscription(record)
         self.state.write(record, lambda _error: None)
@@ -652,7 +660,7 @@ class Topic:
 
     def acknowledged_below(self) -> int:
         """Return the ordinal below which no client or peer needs a message."""
-        return self.holds.kept_from(COMPACTION, FIRST_SUBSCRIPTION)
+        return self.holds.kept_from(COMPACTION, FIRST_SUBSCRIPTION, SKIPPED)
 
     async def messages_erased(self) -> None:
         """Make dispatch forget the entries that it read before compaction erased messages."""
@@ -804,6 +812,7 @@ class Topic:
         self.state.forget_sources(self._clock.wall_ms())
         self.maintain_features()
         self.holds.refresh()
+        self.skipped.maintain()
         with limited_wait():
             await self._expire_backlogs()
         self._expiry_timer.check_soon()

@@ -15,7 +15,7 @@ from broker.topic.on_done import OnDone
 from broker.topic.restore_gap import add_gap_if_restored
 from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
-from broker.topic.state.offset_records import OffsetRecord
+from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.record_format import FeatureRecord
@@ -59,6 +59,7 @@ from magnetar.ids import EntryId, LedgerId
 from metadata.levels import (
     ABORTED_INPUTS,
     RELEASE_TIMES,
+    SKIPPED_MESSAGES,
     SOURCE_DETAILS,
     STORED_ROLES,
     SUSPECTS,
@@ -308,6 +309,8 @@ class TopicState:
             return self.level() >= TOPIC_SUBSCRIPTIONS
         if isinstance(record, MessagesReleased):
             return self.level() >= RELEASE_TIMES
+        if isinstance(record, MessagesSkipped):
+            return self.level() >= SKIPPED_MESSAGES
         if isinstance(record, InputsAborted):
             return self.level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self.level() >= SUSPECTS

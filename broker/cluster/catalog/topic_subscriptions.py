@@ -117,6 +117,7 @@ class TopicSubscriptions:
         `floor` is the ordinal (message number) at which a new subscription starts. None means the
         earliest message.
         """
+        await topic.skipped.find_first()
         created_ms = record.created_ms if floor is None else 0
         if floor is None:
             floor = await kept_from(topic.log, InitialPosition.EARLIEST)

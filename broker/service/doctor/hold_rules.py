@@ -25,6 +25,7 @@ from broker.topic.retention.holds import (
     COMPACTION,
     FIRST_SUBSCRIPTION,
     PEER,
+    SKIPPED,
     SUBSCRIPTION,
     TRANSACTION,
 )
@@ -34,8 +35,14 @@ from magnetar.mqtt_filters import SHARE_PREFIX
 
 MQTT_BACKLOG_MESSAGES: Final = 100_000
 """Devices are often offline for long, so only the size of a session's backlog counts."""
-OTHER_KINDS: Final = (SUBSCRIPTION.code, PEER.code, FIRST_SUBSCRIPTION.code, COMPACTION.code)
-"""The kinds that this module leaves out. Nobody waits for the last two."""
+OTHER_KINDS: Final = (
+    SUBSCRIPTION.code,
+    PEER.code,
+    FIRST_SUBSCRIPTION.code,
+    SKIPPED.code,
+    COMPACTION.code,
+)
+"""The kinds that this module leaves out. Nobody waits for the last three."""
 
 
 def is_lagging(hold: HoldStats, now_ms: int) -> bool:

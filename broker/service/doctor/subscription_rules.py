@@ -136,7 +136,8 @@ class _Rules:
                 Code.DEAD_LETTERS_WAITING,
                 f"{self._topic} holds {counted(stats.backlog_messages, 'dead letter')}",
                 "they stay there until someone deals with them",
-                f"see why they failed with `{listing}`, fix the cause, and redrive them",
+                f"see why they failed with `{listing}`, fix the cause, and redrive them; if they"
+                f" are not dead letters, delete the subscription {REDRIVE!r}",
                 magnetar("dlq redrive", self._topic),
             )
         away = [one.name for one in stats.members if one.backlog_messages and not one.consumers]

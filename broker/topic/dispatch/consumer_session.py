@@ -30,6 +30,7 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.cycles import free_when_unused
+from magnetar.unread import NO_UNREAD
 
 if TYPE_CHECKING:
     from broker.topic.dispatch.dispatcher import Dispatcher
@@ -155,6 +156,7 @@ class ConsumerSession:
         "return_token",
         "skipped_messages",
         "unacknowledged",
+        "unread",
         "whole_entries",
         "whole_topic",
     )
@@ -214,6 +216,7 @@ class ConsumerSession:
         self.parked = False
         """Whether round-robin dispatch skips this consumer, because it could not take messages."""
         self.skipped_messages = self.missed_messages = 0
+        self.unread = NO_UNREAD
         """Number of stored messages before the start position, if this consumer created the
         subscription.
         """

@@ -3,12 +3,14 @@
 Each message is published exactly once, and then acknowledged in a subscription on the dead-letter
 topic. That subscription stores the progress, so an interrupted redrive continues where it stopped
 when it is started again. If the request has a filter, only matching messages are moved.
+
+A subscription keeps all later messages, so a missing one is created only if a message will move.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
@@ -160,6 +162,13 @@ class Redrive:
                 f"cannot redrive to {request.to}, which is the dead-letter topic itself; name"
                 " another topic"
             )
+        if self._host.subscription_named(request.subscription) is None:
+            if not await self._has_message_to_move():
+                self.progress.done = True
+                return self.progress
+            self.progress = RedriveProgress()
+            self._chosen = 0
+            self._last_move_s = self._clock.monotonic_s()
         # An exclusive consumer without permits locks the subscription.
         session = await self._host.open_consumer(
             OpenConsumer(
@@ -191,30 +200,43 @@ class Redrive:
         self._ended = error
         self._moved.set()
 
+    async def _entries(self, first_ordinal: int) -> AsyncIterator[StoredEntry]:
+        """Yield the entries from an ordinal to the present end of the log."""
+        log = self._host.log
+        end = log.end_ordinal
+        after = await log.before_ordinal(first_ordinal)
+        while entries := await log.read_stable(after, READ_ENTRIES, READ_BYTES):
+            for entry in entries:
+                if entry.first_ordinal >= end:
+                    return
+                yield entry
+            after = entries[-1].position
+
+    async def _has_message_to_move(self) -> bool:
+        async for entry in self._entries(0):
+            if await self._choose(entry, entry.present):
+                return True
+            self._report_progress()
+        return False
+
     async def _scan(self, subscription: Subscription) -> None:
         """Queue every message that is unacknowledged when the scan starts."""
-        log, end = self._host.log, self._host.log.end_ordinal
-        after = await log.before_ordinal(subscription.cursor.floor)
-        while not self._chosen_all:
-            entries = await log.read_stable(after, READ_ENTRIES, READ_BYTES)
-            if not entries:
+        async for entry in self._entries(subscription.cursor.floor):
+            if entry.removed:
+                subscription.acknowledge_skipped(entry, entry.removed)
+            if mask := entry.present & ~subscription.cursor.mask(entry.first_ordinal, entry.count):
+                for target, part in (await self._choose(entry, mask)).items():
+                    self._enqueue_to(target, entry, part)
+                await self._wait_for_queues(MAX_QUEUED_MESSAGES)
+            if self._chosen_all:
                 return
-            for entry in entries:
-                if entry.first_ordinal >= end or self._chosen_all:
-                    return
-                if entry.removed:
-                    subscription.acknowledge_skipped(entry, entry.removed)
-                mask = entry.present & ~subscription.cursor.mask(entry.first_ordinal, entry.count)
-                if mask:
-                    await self._enqueue(entry, mask)
-                after = entry.position
 
     @property
     def _chosen_all(self) -> bool:
         return 0 < self._request.max_messages <= self._chosen
 
-    async def _enqueue(self, entry: StoredEntry, mask: int) -> None:
-        """Queue the messages in `mask` that match the filter, each for its own target topic."""
+    async def _choose(self, entry: StoredEntry, mask: int) -> dict[str, int]:
+        """Return the part of `mask` to move to each target topic, and count the other messages."""
         try:
             view = view_of(entry)
             targets = [
@@ -223,7 +245,7 @@ class Redrive:
         except (InvalidFrame, NotSupported) as error:
             self.progress.refused += mask.bit_count()
             self.progress.problem = f"cannot decode entry {entry.position}: {error}"
-            return
+            return {}
         masks: dict[str, int] = {}
         for index, target in targets:
             if self._chosen_all:
@@ -236,9 +258,7 @@ class Redrive:
                 case _:
                     self._chosen += 1
                     masks[target] = masks.get(target, 0) | 1 << index
-        for target, part in masks.items():
-            self._enqueue_to(target, entry, part)
-        await self._wait_for_queues(MAX_QUEUED_MESSAGES)
+        return masks
 
     def _enqueue_to(self, target: str, entry: StoredEntry, mask: int) -> None:
         size_bytes = len(entry.body)

@@ -548,9 +548,16 @@ class TopicLog:
     async def first_stored_ordinal(self) -> int | None:
         """Return the ordinal below which the log is deleted, or None if its first entry is lost."""
         ledgers = self.managed.record.ledgers
+        if ledgers and self.managed.entries_of(ledgers[0]):
+            await self.first_ordinal_of(ledgers[0].ledger_id)
+        return self.known_first_ordinal
+
+    @property
+    def known_first_ordinal(self) -> int | None:
+        """The `first_stored_ordinal`, or None if that needs a read."""
+        ledgers = self.managed.record.ledgers
         if not ledgers or not self.managed.entries_of(ledgers[0]):
             return self.end_ordinal
-        await self.first_ordinal_of(ledgers[0].ledger_id)
         # Use only the exact ordinal, so that lost entries are never skipped silently.
         return self.index.first_ordinal_of(ledgers[0].ledger_id)
 

@@ -36,6 +36,7 @@ from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
+from magnetar.unread import NO_UNREAD, UnreadMessages
 
 MAX_NAME_BYTES = 1024
 SWEEP_S = 1.0
@@ -56,6 +57,7 @@ class PullResult:
     """The filters of the members here, if the request had `group_filters`."""
     needs_group_filters: bool = False
     """Whether the member must give the filters of all partitions before it gets messages."""
+    unread: UnreadMessages = NO_UNREAD
 
     def undelivered(self, *, will_pull: bool = False) -> None:
         """Redeliver the messages, because the response did not reach the client."""
@@ -133,8 +135,9 @@ class PullSessions:
         if request.group_filters is not None:
             return await self._exchange_filters(opening, request.group_filters)
         if request.subscribe_only:
-            (await self._host.open_consumer(opening, lambda _: None, lambda _: None)).close()
-            return PullResult(None, [], False)
+            consumer = await self._host.open_consumer(opening, lambda _: None, lambda _: None)
+            consumer.close()
+            return PullResult(None, [], False, unread=consumer.unread)
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
                 f"too many pull calls are waiting on {self._host.name}: the limit is"

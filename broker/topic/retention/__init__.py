@@ -1,6 +1,7 @@
 """Decides which of a topic's messages are kept, and deletes the others.
 
 - `holds`: lists who still needs the topic's messages.
+- `skipped`: keeps the unread messages that the first subscription has skipped.
 - `retention`: deletes consumed ledgers.
 - `offloader`: moves closed ledgers to the object store.
 - `offload_report`: reports which ledgers are offloaded, and why the others are not.

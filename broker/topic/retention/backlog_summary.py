@@ -13,6 +13,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import (
     COMPACTION,
     FIRST_SUBSCRIPTION,
+    SKIPPED,
     SUBSCRIPTION,
     TRANSACTION,
     Hold,
@@ -71,7 +72,7 @@ class BacklogSummary:
         starts = {
             one.key: one.start
             for one in behind
-            if one.hold.kind not in (FIRST_SUBSCRIPTION, COMPACTION)  # nobody waits for these
+            if one.hold.kind not in (FIRST_SUBSCRIPTION, SKIPPED, COMPACTION)  # nobody waits
         }
         if has_read := not times_ms.keys() >= {*starts.values()}:
             with suppress(MagnetarError, TimeoutError):

@@ -41,6 +41,7 @@ SUBSCRIPTION: Final = HoldKind("subscription", "subscription", "unconsumed", Tru
 FIRST_SUBSCRIPTION: Final = HoldKind(
     "first_subscription", "the first subscription", "no_subscription", True
 )
+SKIPPED: Final = HoldKind("skipped", "the skipped messages", "skipped", False)
 PEER: Final = HoldKind("peer", "cluster", "unreplicated", True, "wait until they are replicated")
 # The next two end only if producers can go on, so a quota that counted them might never be met.
 TRANSACTION: Final = HoldKind(
@@ -90,8 +91,11 @@ class Holds:
         for one in topic.state.subscriptions.values():
             is_subscribed |= one.durable
             yield Hold(SUBSCRIPTION, one.name, one.durable_floor, one.durable)
-        if not (is_subscribed or policies.expires_unsubscribed or topic.compactor.has_policy):
-            yield Hold(FIRST_SUBSCRIPTION, "", dropped_below)
+        if not (policies.expires_unsubscribed or topic.compactor.has_policy):
+            if not is_subscribed:
+                yield Hold(FIRST_SUBSCRIPTION, "", dropped_below)
+            elif (skipped := topic.skipped.hold()) is not None:
+                yield skipped
         for feature in topic.features:
             for hold in feature.holds():
                 lowest = dropped_below if hold.keeps and hold.kind.is_backlog else start

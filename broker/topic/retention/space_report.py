@@ -43,6 +43,7 @@ class Reason(Enum):
     UNCOMPACTED = "it has messages that are not compacted yet"
     OPEN_TRANSACTION = "it has or follows a message of an open transaction"
     NO_SUBSCRIPTION = "the topic has no subscription yet"
+    SKIPPED = "it has or follows unread messages that the first subscription has skipped"
     OLDER_LEDGER = "ledgers are deleted oldest first, and an older one is still kept"
     RETENTION_TIME = "retention keeps it for some time"
     RETENTION_FOR_EVER = "retention keeps it for ever"
@@ -167,6 +168,9 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
 def _holder(topic: Topic, hold: holds.Hold) -> Holder:
     reason = Reason[hold.kind.reason.upper()]
     text = f"{hold} needs the messages from {hold.ordinal} on" if hold.name else reason.value
+    if hold.kind is holds.SKIPPED:
+        until_ms = topic.log.offsets.skipped[-1].until_ms
+        return Holder(reason, text, ordinal=hold.ordinal, until_ms=until_ms)
     if hold.kind is holds.FIRST_SUBSCRIPTION and topic.holds.backlogs()[1:]:
         text = "the topic has no retention time, and groups or sessions alone free nothing"
     return Holder(reason, text, hold.name if hold.kind is holds.SUBSCRIPTION else "", hold.ordinal)

@@ -1,4 +1,4 @@
-"""The state records for clients that read by offset."""
+"""The state records about the offsets of a log."""
 
 from __future__ import annotations
 
@@ -25,11 +25,24 @@ class TimeMarked:
     time_ms: int
 
 
-OffsetRecord = StartMoved | TimeMarked
+@dataclass(frozen=True, slots=True)
+class MessagesSkipped:
+    """A record that this range of unread messages is kept until a time.
+
+    It replaces the ranges that begin at `first` or later.
+    """
+
+    first: int
+    end: int
+    until_ms: int
+
+
+OffsetRecord = StartMoved | TimeMarked | MessagesSkipped
 
 
 @unique
 class _Kind(IntEnum):
+    MESSAGES_SKIPPED = 63
     START_MOVED = 64
     TIME_MARKED = 65
 
@@ -37,6 +50,8 @@ class _Kind(IntEnum):
 def _write(record: OffsetRecord) -> Writer:
     if isinstance(record, StartMoved):
         return Writer(_Kind.START_MOVED).values(record.ordinal)
+    if isinstance(record, MessagesSkipped):
+        return Writer(_Kind.MESSAGES_SKIPPED).values(record.first, record.end, record.until_ms)
     return Writer(_Kind.TIME_MARKED).values(record.ordinal, record.time_ms)
 
 
@@ -44,6 +59,9 @@ FORMAT: Final = RecordFormat(
     OffsetRecord,
     _write,
     {
+        _Kind.MESSAGES_SKIPPED: lambda data: MessagesSkipped(
+            data.number(), data.number(), data.number()
+        ),
         _Kind.START_MOVED: lambda data: StartMoved(data.number()),
         _Kind.TIME_MARKED: lambda data: TimeMarked(data.number(), data.number()),
     },

@@ -1,4 +1,4 @@
-"""What a topic stores for the clients that read it by offset."""
+"""What a topic stores about the offsets of its log."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final
 
-from broker.topic.state.offset_records import OffsetRecord, StartMoved, TimeMarked
+from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord, StartMoved, TimeMarked
 from magnetar.entry import FORMAT_VERSION, EntryHeader, parse_header
 from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.entry.layout import VERSION_AT
@@ -17,17 +17,18 @@ MAX_MARKS: Final = 1_024
 
 
 class OffsetState:
-    """The start offset, and an index of timestamps.
+    """The start offset, the skipped ranges, and an index of timestamps.
 
     In some batches the producer chose the timestamps, which are therefore in no order. Once a topic
     has such a batch, each checkpoint marks the highest timestamp so far. Other batches count with
     their append time.
     """
 
-    __slots__ = ("_marks", "_spacing", "gaps", "is_indexed", "latest_ms", "start")
+    __slots__ = ("_marks", "_spacing", "gaps", "is_indexed", "latest_ms", "skipped", "start")
 
     def __init__(self) -> None:
         self.start = 0
+        self.skipped: tuple[MessagesSkipped, ...] = ()
         self.is_indexed = False
         self.latest_ms = 0
         self._marks: list[TimeMarked] = []
@@ -73,6 +74,11 @@ class OffsetState:
         at = bisect_left(self._marks, first_ordinal, key=lambda mark: mark.ordinal)
         del self._marks[: max(at - 1, 0)]
 
+    def forget_skipped(self, now_ms: int) -> None:
+        """Forget the ranges whose time has ended, except the last, after which the next begins."""
+        kept = (skipped for skipped in self.skipped[:-1] if skipped.until_ms > now_ms)
+        self.skipped = (*kept, *self.skipped[-1:])
+
     def _add(self, mark: TimeMarked) -> None:
         marks, count = self._marks, self.gaps.count
         if len(marks) > 1 and count(marks[-2].ordinal, marks[-1].ordinal) < self._spacing:
@@ -88,6 +94,9 @@ class OffsetState:
         match record:
             case StartMoved():
                 self.start = max(self.start, record.ordinal)
+            case MessagesSkipped():
+                earlier = (skipped for skipped in self.skipped if skipped.first < record.first)
+                self.skipped = (*earlier, record)
             case TimeMarked():
                 self.is_indexed, self.latest_ms = True, max(self.latest_ms, record.time_ms)
                 self._add(record)
@@ -95,6 +104,7 @@ class OffsetState:
     def snapshot(self, end_ordinal: int) -> Iterator[OffsetRecord]:
         if self.start:
             yield StartMoved(self.start)
+        yield from self.skipped
         yield from self._marks
         # It is not added: if the snapshot is discarded, the next checkpoint must write it.
         if (mark := self._next_mark(end_ordinal)) is not None:

@@ -95,6 +95,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
 from tenants.policies import TopicPolicies
 
@@ -235,6 +236,7 @@ class Subscription:
 
         It is None unless the subscription was created for all partitions of a partitioned topic.
         """
+        self.unread = NO_UNREAD
         self.is_new = False
         """Whether this broker created the subscription, and no consumer has joined yet."""
         self.last_seek = ""

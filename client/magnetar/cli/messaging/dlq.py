@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from shlex import join
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -18,12 +20,19 @@ from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, indented, iso_time, line, table
 from magnetar.cli.terminal import show_progress
 from magnetar.dead_letter import REDRIVE, DeadLetter
-from magnetar.errors import SubscriptionNotFound
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    SubscriptionNotFound,
+    TopicNotFound,
+    Unauthorized,
+)
 from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import StoredMessage
     from magnetar.redrive import RedriveReport
+    from magnetar.sync import Client
 
 app = typer.Typer(
     help="Inspect and redrive dead letters. These are messages that consumers could not process.",
@@ -152,6 +161,12 @@ def redrive(
     Each dead letter is moved only once. The exit status is 1 if any could not be moved.
     """
     with connected(url) as client:
+        others = _other_dead_letter_topics(client, topic, subscription)
+        if others and subscription == REDRIVE:
+            raise InvalidArgument(
+                f"{topic} is not a dead-letter topic, and nothing was changed; its dead letters are"
+                f" in {', '.join(others)}. To move its own messages, name a subscription with -s"
+            )
         report = client.redrive(
             topic,
             subscription=subscription,
@@ -175,8 +190,30 @@ def redrive(
         if number:
             typer.echo(f"{number} remain: {escaped(text)}", err=True)
     typer.echo(f"{report.moved} moved", err=True)
+    if others is not None and report.moved:
+        command = join(["magnetar", "admin", "subscriptions", "delete", topic, subscription])
+        note = f"the new subscription {subscription!r} keeps later messages until `{command}`"
+        typer.echo(escaped(note), err=True)
+    elif others is not None and not report.unwanted:
+        typer.echo(escaped(f"{topic} has no dead letters of a subscription"), err=True)
     if report.refused:
         raise typer.Exit(1)
+
+
+def _other_dead_letter_topics(client: Client, topic: str, subscription: str) -> list[str] | None:
+    """Return a topic's own dead-letter topics if it lacks the subscription, and otherwise None."""
+    try:
+        subscriptions = client.admin.topics.stats(topic).subscriptions
+    except MagnetarError:  # the topic may be at another site, and the redrive reports any problem
+        return None
+    if any(stats.name == subscription for stats in subscriptions):
+        return None
+    found = []
+    for target in sorted({stats.dead_letter_topic for stats in subscriptions} - {""}):
+        with suppress(TopicNotFound, Unauthorized):
+            client.admin.topics.get(target)
+            found.append(target)
+    return found
 
 
 def _print_progress(report: RedriveReport) -> None:
@@ -191,6 +228,10 @@ def _waiting(
         try:
             yield from peeked(client.admin, topic, subscription, count, start)
         except SubscriptionNotFound as error:
+            if others := _other_dead_letter_topics(client, topic, subscription):
+                raise SubscriptionNotFound(
+                    f"{error}; its dead letters are in {', '.join(others)}"
+                ) from error
             raise SubscriptionNotFound(
                 f"{error}; either the topic has had no dead letters yet, or they are kept by"
                 " another subscription, which you can choose with -s"

@@ -12,6 +12,8 @@ import os
 import time
 from bisect import bisect_left
 from collections import Counter, deque
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from itertools import accumulate
 from typing import Any
 
@@ -22,7 +24,6 @@ from magnetar.message import Message
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket, Tickets
 
-SUBSCRIPTION = "magnetar-perf"
 STAMP_BYTES = 8
 CHUNK_MESSAGES = 512
 SAMPLED = 64
@@ -186,48 +187,82 @@ async def _publish(
         return await _Publisher(producer, rate, size, seconds).run()
 
 
+@asynccontextmanager
+async def _receiving(
+    client: Client, topic: str, subscription: str
+) -> AsyncIterator[Callable[[], Awaitable[list[Message]]]]:
+    """Receive with a reader, which neither keeps nor frees messages, or with a new subscription."""
+    if not subscription:
+        async with client.create_reader(topic, InitialPosition.Latest) as reader:
+            yield reader.read_many
+        return
+    await client.admin.subscriptions.create(topic, subscription, InitialPosition.Latest)
+    try:
+        async with client.subscribe(topic, subscription) as consumer:
+
+            async def receive() -> list[Message]:
+                messages = await consumer.receive_many()
+                consumer.acknowledge_many(messages)
+                return messages
+
+            yield receive
+    finally:
+        await client.admin.subscriptions.delete(topic, subscription, force=True)
+
+
 async def _end_to_end(
-    client: Client, topic: str, rate: int, size: int, seconds: float
+    client: Client, topic: str, rate: int, size: int, seconds: float, subscription: str
 ) -> dict[str, object]:
     receiver = _Receiver(every_latency=rate > 0)
-    consumer = await client.subscribe(topic, SUBSCRIPTION, initial_position=InitialPosition.Latest)
-    async with await client.create_producer(topic) as producer:
+    async with (
+        client.create_producer(topic) as producer,
+        _receiving(client, topic, subscription) as receive_many,
+    ):
         publisher = _Publisher(producer, rate, size, seconds)
 
         async def receive() -> None:
-            while True:
-                messages = await consumer.receive_many()
-                receiver.take(messages)
-                for message in messages:
-                    ticket = consumer.acknowledge(message)
-                if publishing.done() and receiver.messages >= publisher.sent:
-                    await ticket
-                    return
+            while not publishing.done() or receiver.messages < publisher.sent:
+                receiver.take(await receive_many())
 
         publishing = asyncio.create_task(publisher.run())
         receiving = asyncio.create_task(receive())
-        published = await publishing
-        if receiver.messages < publisher.sent:
-            async with asyncio.timeout(max(seconds, 30)):
-                await receiving
-        receiving.cancel()
-    await consumer.unsubscribe()
+        try:
+            published = await publishing
+            if receiver.messages < publisher.sent:
+                async with asyncio.timeout(max(seconds, 30)):
+                    await receiving
+        finally:
+            receiving.cancel()
     return {"publish": published, "consume": receiver.report(latency=True)}
 
 
 async def _run(
-    url: str, topic: str, rate: int, size: int, seconds: float, publish: bool, consume: bool
+    url: str,
+    topic: str,
+    rate: int,
+    size: int,
+    seconds: float,
+    publish: bool,
+    consume: bool,
+    subscription: str,
 ) -> dict[str, object]:
     async with Client(url) as client:
         if publish and consume:
-            return await _end_to_end(client, topic, rate, size, seconds)
+            return await _end_to_end(client, topic, rate, size, seconds, subscription)
         if publish:
             return {"publish": await _publish(client, topic, rate, size, seconds)}
         return {"consume": await _read(client, topic, seconds)}
 
 
 def run_load(
-    url: str, topic: str, rate: int, size: int, seconds: float, publish: bool, consume: bool
+    url: str,
+    topic: str,
+    rate: int,
+    size: int,
+    seconds: float,
+    publish: bool,
+    consume: bool,
+    subscription: str = "",
 ) -> dict[str, object]:
     """Run the load, and return its rates and latencies.
 
@@ -242,7 +277,9 @@ def run_load(
     else:
         run = uvloop.run
     try:
-        report: dict[str, object] = run(_run(url, topic, rate, size, seconds, publish, consume))
+        report: dict[str, object] = run(
+            _run(url, topic, rate, size, seconds, publish, consume, subscription)
+        )
     except TimeoutError as error:
         raise MagnetarError("some published messages were not received in time") from error
     return report

@@ -63,9 +63,24 @@ def end_to_end(
     rate: Rate = 1000,
     size: Size = 1024,
     seconds: Seconds = 10,
+    subscription: Annotated[
+        str,
+        typer.Option(
+            "-s",
+            "--subscription",
+            help="Acknowledge the messages in this new subscription, and delete it at the end.",
+        ),
+    ] = "",
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Measure publish and end-to-end latencies, and print them as JSON."""
+    """Measure publish and end-to-end latencies, and print them as JSON.
+
+    By default it receives with a reader, so a topic without subscriptions keeps the messages.
+    """
     from magnetar.cli.messaging.load import run_load
 
-    _report(run_load(url, topic, rate, size, seconds, publish=True, consume=True))
+    _report(
+        run_load(
+            url, topic, rate, size, seconds, publish=True, consume=True, subscription=subscription
+        )
+    )

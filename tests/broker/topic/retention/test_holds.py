@@ -81,9 +81,11 @@ async def held_by(kind, node, sdk, monkeypatch):
         listed = (await admin.topics.stats(TOPIC)).holds
         return (kind.code, 3) in [(one.kind, one.backlog_messages) for one in listed]
 
-    await eventually(is_listed)
-    if kind is not holds.FIRST_SUBSCRIPTION:
+    if kind is holds.SKIPPED:
         await admin.subscriptions.create(TOPIC, "done")
+    await eventually(is_listed)
+    if kind not in (holds.FIRST_SUBSCRIPTION, holds.SKIPPED):
+        await admin.subscriptions.create(TOPIC, "done", InitialPosition.Earliest)
         topic.subscription_named("done").drop_below(3)
         await topic.subscription_named("done").flushed()
     return topic
@@ -102,7 +104,9 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
     ledger = next(x for x in (await sdk.admin.topics.why_space(TOPIC)).ledgers if x.use == use)
     assert [one.reason for one in ledger.held_by] == [kind.reason]
     stats = await sdk.admin.topics.stats(TOPIC)
-    assert bool(stats.quota.backlog_bytes) == (kind not in (holds.TRANSACTION, holds.COMPACTION))
+    assert bool(stats.quota.backlog_bytes) == (
+        kind not in (holds.TRANSACTION, holds.COMPACTION, holds.SKIPPED)
+    )
     state = decode_unloaded(encode_unloaded(topic.backlogs.unloaded_state()))
     later_ms = node.broker.clock.wall_ms() + 3_600_000
     for one in (stats, unloaded_stats(TOPIC, state)):
@@ -112,7 +116,7 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
         ]
     if kind is not holds.FIRST_SUBSCRIPTION:
         await sdk.admin.subscriptions.delete(TOPIC, "done")
-    if kind in (holds.FIRST_SUBSCRIPTION, holds.COMPACTION):
+    if kind in (holds.FIRST_SUBSCRIPTION, holds.COMPACTION, holds.SKIPPED):
         await sdk.admin.topics.delete(TOPIC)
     else:
         with pytest.raises(ResourceInUse, match=kind.noun):

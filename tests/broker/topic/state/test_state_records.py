@@ -255,6 +255,7 @@ RECORDS: dict[str, StateRecord] = {
     "log_length": LogLength(7, 300, 1 << 33, 5, 1 << 40),
     "topic_epoch": TopicEpoch(300, "führung", True),
     "start_moved": offsets.StartMoved(1 << 40),
+    "messages_skipped": offsets.MessagesSkipped(5, 300, 1_700_000_000_000),
     "time_marked": offsets.TimeMarked(300, 1_700_000_000_000),
     "group_positioned": groups.GroupPositioned("größe", -1, 7),
     "group_stored": groups.GroupStored(

@@ -1,0 +1,138 @@
+"""The unread messages before a topic's first subscription stay for a time, outside the quota."""
+
+import pytest
+
+from broker.topic.rates.tenant_quota import TenantQuota
+from broker.topic.retention.holds import SKIPPED
+from magnetar import Client, InitialPosition
+from tests.broker.machine import machine
+
+TOPIC = "persistent://public/default/orders"
+MINUTE_MS = 60_000
+
+
+@pytest.fixture
+async def node():
+    async with machine() as host, host.broker("b1") as running:
+        yield running
+
+
+@pytest.fixture
+async def sdk(node):
+    async with Client(f"magnetar://{node.address}") as client:
+        yield client
+
+
+@pytest.fixture
+def advance(node, monkeypatch):
+    def by(minutes):
+        earlier = type(node.broker.clock).wall_ms
+        monkeypatch.setattr(
+            type(node.broker.clock), "wall_ms", lambda clock: earlier(clock) + minutes * MINUTE_MS
+        )
+
+    return by
+
+
+async def publish(sdk, count, topic=TOPIC):
+    async with sdk.create_producer(topic) as producer:
+        for _ in range(count):
+            await producer.send(b"x" * 1_000)
+
+
+async def left_by_retention(node, sdk):
+    await sdk.admin.topics.stats(TOPIC)
+    topic = node.broker.registry.get(TOPIC)
+    await topic.log.managed.roll()
+    await topic.maintain()
+    return (await sdk.admin.topics.stats(TOPIC)).messages
+
+
+def warnings(caplog, package):
+    return [
+        record.getMessage()
+        for record in caplog.records
+        if record.name.startswith(package) and "unread" in record.getMessage()
+    ]
+
+
+async def test_they_stay_for_an_hour_at_any_owner_and_outside_the_quota(node, sdk, advance):
+    await publish(sdk, 5)
+    await sdk.admin.subscriptions.create(TOPIC, "first")
+    quota = {"backlog_quota_bytes": 3_000, "backlog_quota_policy": "producer_reject"}
+    await sdk.admin.policies.set(quota, topic=TOPIC)
+    await sdk.admin.topics.unload(TOPIC)
+    assert await left_by_retention(node, sdk) == 5
+    await node.broker.registry.get(TOPIC).state.compact()
+    await sdk.admin.topics.unload(TOPIC)
+    await publish(sdk, 1)
+
+    advance(58)
+    assert await left_by_retention(node, sdk) == 6
+    advance(3)
+    assert await left_by_retention(node, sdk) == 1
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+@pytest.mark.parametrize("way", ["subscribe", "create_puller"])
+async def test_both_sides_say_how_to_get_them(sdk, caplog, partitions, way):
+    await sdk.admin.topics.create(TOPIC, partitions=partitions)
+    await publish(sdk, 3, TOPIC + "-partition-1" * bool(partitions))
+
+    for name in ("first", "first", "second"):
+        await (await getattr(sdk, way)(TOPIC, name)).close()
+
+    for package in ("magnetar", "broker"):
+        (text,) = warnings(caplog, package)
+        assert "skips 3 unread" in text
+        assert f"magnetar admin subscriptions seek {TOPIC} first earliest" in text
+    await sdk.admin.subscriptions.seek(TOPIC, "first", InitialPosition.Earliest)
+    assert (await sdk.admin.subscriptions.stats(TOPIC, "first")).backlog_messages == 3
+
+
+async def test_subscriptions_that_come_and_go_keep_nothing_for_ever(node, sdk, advance):
+    left = []
+    for _ in range(4):
+        await publish(sdk, 1)
+        await sdk.admin.subscriptions.create(TOPIC, "passing")
+        left.append(await left_by_retention(node, sdk))
+        await sdk.admin.subscriptions.delete(TOPIC, "passing")
+        advance(40)
+    assert left == [1, 2, 2, 2]
+
+
+async def test_nothing_is_kept_if_nothing_stored_is_skipped(node, sdk, caplog):
+    await publish(sdk, 2)
+    await sdk.admin.topics.truncate(TOPIC)
+    await publish(sdk, 2)
+    await sdk.admin.topics.unload(TOPIC)
+
+    await sdk.admin.subscriptions.create(TOPIC, "first", InitialPosition.Earliest)
+
+    assert not node.broker.registry.get(TOPIC).holds.of_kind(SKIPPED)
+    assert not warnings(caplog, "broker")
+
+
+@pytest.mark.parametrize("cause", ["retention", "full tenant"])
+async def test_the_hour_ends_early(node, sdk, advance, monkeypatch, caplog, cause):
+    await publish(sdk, 2)
+    await sdk.admin.subscriptions.create(TOPIC, "first")
+    if cause == "retention":
+        await sdk.admin.policies.set({"retention_minutes": 1}, topic=TOPIC)
+        await sdk.admin.topics.unload(TOPIC)
+        advance(2)
+    else:
+        monkeypatch.setattr(TenantQuota, "is_full", True)
+
+    assert await left_by_retention(node, sdk) == 0
+    assert ("2 skipped message(s) are no longer kept" in caplog.text) == (cause == "full tenant")
+
+
+async def test_an_older_broker_could_still_load_the_topic(node, sdk, monkeypatch):
+    monkeypatch.setattr("broker.topic.topic_state.SKIPPED_MESSAGES", 99)
+    await publish(sdk, 2)
+    await sdk.admin.subscriptions.create(TOPIC, "first")
+    assert await left_by_retention(node, sdk) == 2
+    await sdk.admin.topics.unload(TOPIC)
+    await sdk.admin.topics.stats(TOPIC)
+    assert not node.broker.registry.get(TOPIC).log.offsets.skipped
