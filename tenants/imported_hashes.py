@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from magnetar.admin.definitions import rabbitmq_matcher
 from magnetar.errors import InvalidArgument
 
 MAX_ARGON2_KIB: Final = 65_536
@@ -32,8 +33,6 @@ _ARGON2: Final = re.compile(
 )
 _MOSQUITTO: Final = re.compile(rf"\$(?:6|7\${_NUMBER})\${_BASE64}\${_BASE64}")
 _RABBITMQ: Final = re.compile(rf"\$rabbitmq\${_BASE64}")
-_RABBITMQ_SALT_BYTES: Final = 4
-_HASH_NAMES_BY_BYTES: Final = {16: "md5", 32: "sha256", 64: "sha512"}
 
 Matcher = Callable[[str], bool]
 
@@ -81,13 +80,7 @@ def _mosquitto(found: re.Match[str]) -> Matcher | None:
 
 
 def _rabbit(found: re.Match[str]) -> Matcher | None:
-    content = _decoded(found[1])
-    salt, digest = content[:_RABBITMQ_SALT_BYTES], content[_RABBITMQ_SALT_BYTES:]
-    if (name := _HASH_NAMES_BY_BYTES.get(len(digest))) is None:
-        return None
-    return lambda password: hmac.compare_digest(
-        digest, hashlib.new(name, salt + password.encode()).digest()
-    )
+    return rabbitmq_matcher(found[1])
 
 
 def _decoded(unpadded: str) -> bytes:

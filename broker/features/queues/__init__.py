@@ -13,6 +13,7 @@ docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
 - `owned_queue`: a queue's rules, consumers and timers.
 - `queue_session`: serves the requests of one link to a queue.
 - `length`: counts the messages of a queue, and enforces its limits.
+- `existing_topics`: whether a queue over an existing topic affects other clients.
 - `limits`: the limits that are higher for a queue than for other topics.
 - `ttl_history`: the times to live that policies have given to its messages.
 - `dead_letters`: publishes rejected, expired and delayed messages to an exchange.

@@ -8,12 +8,13 @@ an owner does not respond. Those that name an exchange or a queue may raise Reso
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from broker.access.context import acting_as
 from broker.access.pattern_rules import ANY_PATTERN, DEFAULT_EXCHANGE
 from broker.access.rules import CONSUME, PRODUCE, SET_LIMITS, Resource, namespace_resource
 from broker.api.connection import RevocableSession
@@ -24,6 +25,7 @@ from broker.features.queues.exchanges.appender import OnStored, Publisher, Queue
 from broker.features.queues.exchanges.follower import update_request
 from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
+from broker.features.queues.existing_topics import changes_what_is_kept
 from broker.features.queues.limits import max_body_bytes
 from broker.features.queues.routing.deaths import as_published
 from broker.features.queues.routing.matchers import Condition
@@ -54,6 +56,7 @@ from broker.features.queues.routing.values import (
 )
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
+from magnetar.admin.topic_values import TopicStats
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -92,6 +95,8 @@ class ExchangeRequests:
         self._random = context.random
         self._timeout_s = context.settings.exchanges.timeout_s
         self.router = router
+        self.topic_stats: Callable[[str], Awaitable[TopicStats]] | None = None
+        """`broker.service.administration` sets it when the broker starts."""
         self._access.find_queue = self._find_queue
 
     @asynccontextmanager
@@ -170,7 +175,7 @@ class ExchangeRequests:
         resource = queue_resource(namespace, name).matched_by(pattern)
         await self._access.check(principal, operation, resource)
 
-    async def _may_publish(
+    async def may_publish(
         self,
         principal: Principal,
         namespace: str,
@@ -178,6 +183,7 @@ class ExchangeRequests:
         key: str | None,
         pattern: str = "",
     ) -> None:
+        """Raise Unauthorized unless the caller may publish there. A `key` of None means any."""
         if exchange:
             await self._on_exchange(principal, PRODUCE, namespace, exchange, pattern)
             return
@@ -259,7 +265,7 @@ class ExchangeRequests:
         await self._on_exchange(
             principal, "exchanges.declare", namespace, name, pattern or patterns.READ
         )
-        await self._may_publish(principal, namespace, alternate, None, pattern)
+        await self.may_publish(principal, namespace, alternate, None, pattern)
 
     async def delete_exchange(
         self, principal: Principal, namespace: str, name: str, *, if_unused: bool = False
@@ -322,6 +328,7 @@ class ExchangeRequests:
             resource = Resource.of(topic)  # no pattern allows a topic to become a queue
             if not await self._access.allows(principal, CONSUME, resource) and (
                 await self._is_plain_topic(namespace, wanted.name)
+                and not await self._may_producer_declare(principal, namespace, wanted)
             ):
                 await self._access.check(principal, CONSUME, resource)  # it adds a subscription
             if (await self._resolver.resolve(topic)).auto_create_topics:
@@ -348,9 +355,22 @@ class ExchangeRequests:
             pattern = ANY_PATTERN  # as in RabbitMQ, patterns must allow it only for a new queue
         await self._on_queue(principal, CONSUME, namespace, wanted.name, pattern)
         key = wanted.rules.dead_letter_routing_key
-        await self._may_publish(principal, namespace, exchange, key, pattern)
+        await self.may_publish(principal, namespace, exchange, key, pattern)
         if exchange:
             await self._check_any_queue(principal, namespace)
+
+    async def _may_producer_declare(
+        self, principal: Principal, namespace: str, wanted: Queue
+    ) -> bool:
+        """Return whether the permission to publish suffices for a queue over an existing topic."""
+        topic = named_topic(namespace, wanted.name)
+        if self.topic_stats is None:
+            return False
+        if not await self._access.allows(principal, PRODUCE, Resource.of(topic)):
+            return False
+        with acting_as(principal):
+            stats = await self.topic_stats(topic.full)
+        return not changes_what_is_kept(wanted, (await self._declared(namespace)).policies, stats)
 
     async def _is_plain_topic(self, namespace: str, name: str) -> bool:
         """Return whether a topic of this name exists, and stores no queue."""
@@ -453,7 +473,7 @@ class ExchangeRequests:
     async def check_publish(self, principal: Principal, namespace: str, message: Message) -> None:
         """Raise Unauthorized unless the caller may publish a message with these names."""
         for key in message.routing_keys if not message.exchange else [""]:
-            await self._may_publish(principal, namespace, message.exchange, key)
+            await self.may_publish(principal, namespace, message.exchange, key)
 
     async def check_routed(self, principal: Principal, namespace: str, queues: list[Queue]) -> None:
         """Raise Unauthorized if an ACL denies the caller writing to one of a message's queues."""

@@ -25,7 +25,7 @@ from broker.service.administration.clients.connections import ConnectionAdminist
 from broker.service.administration.cluster_view import ClusterView
 from broker.service.administration.definitions.exporter import DefinitionsExporter
 from broker.service.administration.definitions.importer import DefinitionsImporter
-from broker.service.administration.definitions.plan import Services
+from broker.service.administration.definitions.services import Services
 from broker.service.administration.devices.routed import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.failover import Failover
@@ -161,7 +161,20 @@ def administration_of(
     exchanges = ExchangeAdministration(broker.exchanges, catalog)
     queues = QueueLists(broker, store, routing, tenants)
     labels = LabelAdministration(store, broker.parts.site.level)
-    services = Services(broker, store, tenants, permissions, patterns, labels, users, exchanges)
+    acls = AclAdministration(store, broker.parts.site.level)
+    broker.exchanges.topic_stats = topics.topics.stats
+    services = Services(
+        broker=broker,
+        store=store,
+        tenants=tenants,
+        permissions=permissions,
+        patterns=patterns,
+        labels=labels,
+        users=users,
+        exchanges=exchanges,
+        acls=acls,
+        topic_stats=topics.topics.stats,
+    )
     api = AdministrationApi(
         topics,
         here,
@@ -169,7 +182,7 @@ def administration_of(
         limits,
         NamespaceDeletion(broker, tenants, topics.topics),
         permissions,
-        AclAdministration(store, broker.parts.site.level),
+        acls,
         patterns,
         labels,
         AccessAdministration(broker, store, peer),

@@ -7,6 +7,8 @@ from typing import Final
 REQUEST_BYTES: Final = 1 << 20
 REQUEST_ITEMS: Final = 10_000
 """Maximum number of values in the lists and maps of a request."""
+BODY_VALUES: Final = 10 * REQUEST_ITEMS
+"""Maximum number of values, at any depth, in a JSON body of another system's API."""
 MAX_CONCURRENT_PARTITIONS: Final = 16
 """Number of partitions that one call works on concurrently."""
 OWNER_ATTEMPTS: Final = 8

@@ -169,6 +169,9 @@ class Administration:
             timeout_s = self._limits.timeout_s
         with self._counted():
             async with asyncio.timeout(timeout_s):
+                if operation == "definitions.import":  # only its large body names its resources
+                    with acting_as(principal):
+                        await self._api.importer.authorize()
                 target = await resource() if callable(resource) else resource
                 await self._broker.permit(principal, operation, target)
                 with self._within_share(principal.tenant or target.tenant):

@@ -24,6 +24,7 @@ Modules:
 - `transactions`, `transaction_values`: the open transactions of all protocols.
 - `schemas`, `schema_values`: the schemas of topics, and Confluent's subjects.
 - `exchanges`, `queues`: exchanges, bindings and queues. `topology_pages` reads their lists.
+- `definitions`: reads the entries and users of RabbitMQ's definitions.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.

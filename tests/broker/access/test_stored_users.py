@@ -421,7 +421,7 @@ async def test_the_command_line_imports_and_manages_users(node, users, tmp_path)
     ("text", "cause"),
     [
         ('// ours\n{"users": []}', "line 1: .* JSON, remove"),
-        ('{"users": [{"name": "a"}, {"name": null}]}', "user 2: expected a name"),
+        ('{"users": [{"name": "a"}, {"name": null}]}', r"users\[1\]: name must be text"),
         ("jos\xe9:$6$a\njose\u0301:$6$b", "twice"),
     ],
 )

@@ -249,16 +249,16 @@ def _with_inbox(world: World, *, is_queue: bool) -> list[Site]:
 
 @step(6, partial(_with_inbox, is_queue=False))
 async def declare_inbox(world: World, site: Site) -> None:
-    """The queue gets the topic's unread messages. Declaring it takes the permission to consume."""
+    """The queue gets the topic's unread messages. A producer may give it no limit."""
     if world.chance(0.3):
         world.note("first without permission")
         try:
             async with _client(world, site, PRODUCER) as client:
-                await client.declare(INBOX)
+                await client.declare(INBOX, max_length=0)
         except Closed as error:
             require("403" in str(error), MANUAL, f"the declaration failed with {error}")
         else:
-            raise Violation(MANUAL, "a producer has declared a queue over an existing topic")
+            raise Violation(MANUAL, "a producer has limited the length of an existing topic")
         names = await site.admin.subscriptions.list(_full(INBOX))
         require(not names, REFUSAL, f"{INBOX} has the subscriptions {names}")
     async with _client(world, site) as client:

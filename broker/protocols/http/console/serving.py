@@ -94,6 +94,7 @@ HEADERS: Final = {
     "Cache-Control": "no-store",
 }
 PAGE_TIMEOUT_S: Final = 15.0
+MAX_SIGN_IN_BYTES: Final = 128 << 10
 MAX_FIELDS: Final = 500
 SIGN_IN: Final = "sign-in"
 SIGN_OUT: Final = "sign-out"
@@ -157,7 +158,7 @@ class _Request:
                 self._principal, "policies.get", Resource()
             )
             if is_post and (name in ACTIONS or name in (SIGN_IN, SIGN_OUT)):
-                return await self._post(name, await self._form())
+                return await self._post(name, await self._form(ACTIONS.get(name)))
             if self._request.method in ("GET", "HEAD"):
                 if name in PAGES:
                     return await self._show(PAGES[name])
@@ -215,9 +216,16 @@ class _Request:
         await self._broker.permit(self._principal, "cluster.get", Resource())
         return resource_of(target, self._query)
 
-    async def _form(self) -> dict[str, str]:
+    async def _form(self, action: Action | None) -> dict[str, str]:
         """Read a form's fields, and check that it came from one of the console's pages."""
-        form = _fields((await self._request.read()).decode(errors="replace"))
+        request = self._request
+        if action is None:
+            request = request.clone(client_max_size=MAX_SIGN_IN_BYTES)
+        else:
+            resource = await self._resource(action)
+            if action.resource is None:  # otherwise the form names it
+                await self._broker.permit(self._principal, action.operation, resource)
+        form = _fields((await request.read()).decode(errors="replace"))
         if not self._session.accepts(form.pop("form_token", "")):
             raise web.HTTPForbidden(
                 text="the form has expired, or came from another site; reload the page, and allow"

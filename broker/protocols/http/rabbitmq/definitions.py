@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from broker.protocols.http.rabbitmq.bodies import read_content
 from broker.protocols.http.rabbitmq.route import Call, Json, Route
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 
@@ -19,7 +20,12 @@ async def _export_one(call: Call) -> Json:
 async def _import(call: Call) -> Json | None:
     """Tools ignore the response's body, so a lack of permission refuses the whole import."""
     (into,) = await call.namespaces() if "vhost" in call.path else ("",)
-    outcome = await call.api.importer.run(call.body, into=into, is_strict=True)
+    size_bytes = call.request.content_length
+    if size_bytes is None or "Content-Encoding" in call.request.headers:
+        size_bytes = MAX_DEFINITIONS_BYTES
+    with call.api.importer.admitted(size_bytes):
+        document = await read_content(call.request, MAX_DEFINITIONS_BYTES)
+        outcome = await call.api.importer.run(document, into=into, is_strict=True)
     return {"left_out": left_out} if (left_out := outcome.definitions.left_out) else None
 
 
@@ -27,7 +33,7 @@ ROUTES: Final = (
     Route("GET", "definitions", "definitions.export", _export),
     Route("GET", "definitions/{vhost}", "exchanges.list", _export_one),
     *(
-        Route("POST", path, operation, _import, audits_body=False, max_bytes=MAX_DEFINITIONS_BYTES)
+        Route("POST", path, operation, _import, reads_body=True)
         for path, operation in (
             ("definitions", "definitions.import"),
             ("definitions/{vhost}", "policies.set"),

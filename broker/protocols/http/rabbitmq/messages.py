@@ -18,6 +18,7 @@ from broker.features.queues.routing.message import (
     parse_properties,
 )
 from broker.features.queues.routing.table import encode_table, short_string
+from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name
 from broker.protocols.http.rabbitmq.queues import QUEUE, on_queue
 from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, anywhere
@@ -71,10 +72,17 @@ def _payload(call: Call) -> bytes:
 
 
 async def _publish(call: Call) -> Json:
+    requests = call.broker.exchanges
+    if name := exchange_name(call.path["exchange"]):
+        await requests.may_publish(call.principal, call.namespace, name, key=None)
+    call.body.update(await read_object(call.request))
     call.require("routing_key", "payload")
-    name, key = exchange_name(call.path["exchange"]), call.field("routing_key", "")
+    key = call.field("routing_key", "")
+    if not name:
+        short_string(key)
+        await requests.may_publish(call.principal, call.namespace, name, key)
     message = Message(name, key, _properties(call), _payload(call))
-    queues = await call.broker.exchanges.publish(call.principal, call.namespace, message)
+    queues = await requests.publish(call.principal, call.namespace, message)
     return {"routed": bool(queues)}
 
 
@@ -153,6 +161,6 @@ async def _get(call: Call) -> list[Json]:
 
 ROUTES: Final = (
     # The permission for the default exchange depends on the routing key in the body.
-    Route("POST", f"{EXCHANGE}/publish", ANY_ROLE, _publish, anywhere, audits_body=False),
+    Route("POST", f"{EXCHANGE}/publish", ANY_ROLE, _publish, anywhere, reads_body=True),
     Route("POST", f"{QUEUE}/get", CONSUME, _get, on_queue),
 )

@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
+from aiohttp import web
+
 from broker.access.rules import Resource, namespace_resource
 from broker.api.requests import Principal
 from broker.features.queues.routing.topology import Topology
 from broker.protocols.handler import HandlerContext
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
-from broker.service.administration.limits import REQUEST_BYTES
 from broker.service.administration.requests import AdministrationApi
 from broker.service.broker import Broker
 from broker.service.health import BrokerHealth
@@ -65,6 +66,7 @@ class Call:
     path: Path
     query: Mapping[str, str]
     body: Json
+    request: web.Request
 
     @property
     def broker(self) -> Broker:
@@ -157,8 +159,8 @@ class Route(NamedTuple):
     resource: Callable[[Path, Principal], Resource] = in_namespace
     audits_body: bool = True
     """False if the body may have secrets or messages."""
-    max_bytes: int = REQUEST_BYTES
-    """The limit on the size of the body."""
+    reads_body: bool = False
+    """Whether the handler reads the body itself, after further checks."""
 
 
 def list_routes(

@@ -15,6 +15,7 @@ from broker.api.request_limits import shortened
 from broker.protocols.credentials import password_header
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import RABBITMQ, principal_of
+from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.listing import InvalidPage, PageOutOfRange
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
 from broker.protocols.http.rabbitmq.routes import ROUTES, UNSUPPORTED
@@ -91,15 +92,17 @@ async def _result(request: web.Request, context: HandlerContext, health: BrokerH
     async def read_and_describe() -> AuditEntry | None:
         if route.method == "GET":
             return None
-        if route.method != "DELETE":
-            body.update(await _body(request.clone(client_max_size=route.max_bytes)))
+        if route.method != "DELETE" and not route.reads_body:
+            body.update(await read_object(request))
         shown = json.dumps(body) if body and route.audits_body else ""
         return AuditEntry(f"{route.method} {request.rel_url}", shortened(shown))
 
     async with context.administration.request(
         principal, route.operation, route.resource(path, principal), audit=read_and_describe
     ) as api:
-        return await route.handler(Call(context, health, api, principal, path, request.query, body))
+        return await route.handler(
+            Call(context, health, api, principal, path, request.query, body, request)
+        )
 
 
 def _authorization(request: web.Request) -> str:
@@ -133,23 +136,6 @@ def _route_of(request: web.Request) -> tuple[Route, Path]:
             request.method, allowed, text=f"{request.method} is not allowed; use {allowed[0]}"
         )
     raise ResourceNotFound("there is no such path; write the virtual host / as %2F")
-
-
-async def _body(request: web.Request) -> Json:
-    # A page of another site can make a browser post a form or text with the user's credentials.
-    if request.method == "POST" and not request.content_type.endswith(("/json", "/octet-stream")):
-        raise web.HTTPUnsupportedMediaType(
-            text=f"unsupported content type {request.content_type}; send application/json"
-        )
-    try:
-        body = json.loads((await request.read()).strip() or b"{}")
-    except (web.RequestPayloadError, ConnectionResetError) as error:
-        raise InvalidArgument(f"the body cannot be read: {error}") from None
-    except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"the body is not JSON: {error}") from None
-    if body is not None and not isinstance(body, dict):
-        raise InvalidArgument("the body is not a JSON object")
-    return body or {}
 
 
 def _refusal(error: Exception) -> tuple[int, str, str]:

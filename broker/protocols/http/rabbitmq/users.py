@@ -10,13 +10,12 @@ from broker.api.requests import Principal
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Path, Reply, Route, stored
 from broker.service.administration.definitions.values import (
-    ADMINISTRATOR,
     MANAGEMENT,
     MONITORING,
-    RABBITMQ_HASH,
     shown_tags,
 )
 from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.definitions import ADMINISTRATOR, RABBITMQ_HASH
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import DEFAULT_TENANT, check_name
 from metadata.users import UserRecord

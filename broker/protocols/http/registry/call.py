@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -11,11 +10,13 @@ from typing import Any, TypeVar
 from broker.schemas.confluent.conversion import Submitted
 from broker.schemas.confluent.errors import Code, Missing, Refused
 from broker.schemas.confluent.subjects import LATEST, Subjects
-from broker.service.administration.limits import REQUEST_ITEMS
+from broker.service.administration.limits import BODY_VALUES, REQUEST_ITEMS
 from broker.service.administration.requests import AdministrationApi
 from magnetar.abridge import quoted
+from magnetar.errors import InvalidArgument
 from metadata.schema_ids import MAX_ID
 from metadata.schemas import Reference, Subject
+from serverlib.json_values import parse_json
 
 Item = TypeVar("Item")
 
@@ -97,9 +98,9 @@ class Call:
 def parsed_body(content: bytes) -> dict[str, Any]:
     """Return the JSON object in a body. Raises Refused if it is invalid or a list is too long."""
     try:
-        body = json.loads(content)
-    except (ValueError, RecursionError) as error:
-        raise Refused(Code.BAD_REQUEST, f"the body is not JSON: {error}") from None
+        body = parse_json(content, BODY_VALUES)
+    except InvalidArgument as error:
+        raise Refused(Code.BAD_REQUEST, str(error)) from None
     if not isinstance(body, dict):
         raise Refused(Code.BAD_REQUEST, "the body is not a JSON object")
     if any(isinstance(one, list) and len(one) > REQUEST_ITEMS for one in body.values()):

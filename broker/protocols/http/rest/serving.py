@@ -30,6 +30,7 @@ from broker.service.administration.limits import REQUEST_ITEMS
 from broker.service.administration.requests import AuditEntry
 from broker.service.gateway.gateway import Gateway, GatewayRequest
 from magnetar.errors import MessageTooLarge, NotOwner
+from serverlib.json_values import has_more_values
 
 BODY_TYPES: Final = "application/json, or leave the header Content-Type out"
 MESSAGING_ITEMS: Final = 100_000
@@ -44,7 +45,6 @@ PULSAR_PARAMETERS: Final[Defaults] = {
 }
 """Query parameters that Pulsar's clients send, with the values that are safe to ignore."""
 
-_JSON_TEXT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _BARE_TEXT: Final = re.compile(r"(?!(?:true|false|null)\Z)[A-Za-z][\w.:=-]*")
 
 _adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
@@ -257,14 +257,9 @@ async def _parsed_body(
         raise web.HTTPBadRequest(text=f"the body is not valid UTF-8: {error}") from None
     if route.body is str and _BARE_TEXT.fullmatch(text):  # Pulsar's Java client does not quote it
         return text
-    _check_size(text, max_items)
-    return expected.validate_json(text, context=Intent.CHANGE)
-
-
-def _check_size(text: str, max_items: int) -> None:
-    """Raise HTTPBadRequest if a JSON text has too many values. The text is not parsed."""
-    if sum(map(_JSON_TEXT.sub("", text).count, ",[{")) > max_items:
+    if has_more_values(text, max_items):
         raise web.HTTPBadRequest(text=f"the body has more than {max_items:,} values; send fewer")
+    return expected.validate_json(text, context=Intent.CHANGE)
 
 
 def _response(

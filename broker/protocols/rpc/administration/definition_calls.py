@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from broker.service.administration.definitions.importer import off_loop
 from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 from magnetar.errors import InvalidArgument
@@ -23,21 +24,19 @@ class DefinitionCalls:
     async def ImportDefinitions(
         self, request: pb.ImportDefinitionsRequest, reply: pb.DefinitionsReply
     ) -> None:
-        try:
-            document = json.loads(request.document)
-        except (ValueError, RecursionError) as error:
-            raise InvalidArgument(f"the definitions are not JSON: {error}") from None
-        definitions, reply.remaining = await self._api.importer.run(
-            document,
-            vhosts=request.vhosts,
-            dry_run=request.dry_run,
-            is_continued=request.is_continued,
-            max_s=STEP_S,
-        )
-        if not request.is_continued:
-            reply.document = json.dumps(
-                definitions.report(), default=_fields, separators=(",", ":")
+        document = request.document
+        with self._api.importer.admitted(len(document)):
+            definitions, reply.remaining = await self._api.importer.run(
+                document,
+                vhosts=dict(request.vhosts),
+                dry_run=request.dry_run,
+                is_continued=request.is_continued,
+                max_s=STEP_S,
             )
+            if not request.is_continued:
+                reply.document = await off_loop(
+                    lambda: json.dumps(definitions.report(), default=_fields, separators=(",", ":"))
+                )
 
     async def ExportDefinitions(
         self, request: pb.ExportDefinitionsRequest, reply: pb.DefinitionsReply

@@ -153,6 +153,8 @@ class AdminService:
             self.calls += 1
             try:
                 principal = await principal_of(self._broker.access, context)
+                if len(frame) > REQUEST_BYTES:  # only the parsed request names its resource
+                    await self._broker.permit(principal, "cluster.get", Resource())
                 async with self._administration.request(
                     principal,
                     OPERATIONS[name],

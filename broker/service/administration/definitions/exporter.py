@@ -12,12 +12,10 @@ from broker.access.context import require_principal
 from broker.access.rules import Resource, namespace_resource
 from broker.features.queues.routing.policies import CLASSIC
 from broker.features.queues.routing.topology import BUILT_IN
-from broker.service.administration.definitions.plan import Services
+from broker.service.administration.definitions.services import Services
 from broker.service.administration.definitions.values import (
     OPERATOR_POLICY,
     OWN_DEFAULTS,
-    OWN_HASH,
-    RABBITMQ_HASH,
     Json,
     shown_tags,
     virtual_host_of,
@@ -25,6 +23,7 @@ from broker.service.administration.definitions.values import (
 from magnetar import __version__
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.definitions import OWN_HASH, RABBITMQ_HASH
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from metadata.users import UserRecord
 from tenants.exported_hashes import exported_hash

@@ -2,28 +2,46 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
-from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple, TypeVar
 
 from broker.access.audit import audited
 from broker.access.context import require_principal
+from broker.access.rules import Resource
 from broker.service.administration.definitions.plan import (
     AT_ONCE,
     Phase,
     Plan,
-    Services,
     Step,
+    about,
     reworded,
     run_steps,
 )
 from broker.service.administration.definitions.reader import read_definitions
+from broker.service.administration.definitions.services import Services
 from broker.service.administration.definitions.values import Definitions
-from magnetar.errors import MagnetarError, NotSupported
-from magnetar.topic import DEFAULT_TENANT
+from broker.service.administration.limits import REQUEST_BYTES
+from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceNotFound
+from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.levels import PATTERN_PERMISSIONS
+from serverlib.json_values import parse_json
 
 INCOMPLETE: Final = "the import is incomplete, and it is safe to import again"
+MAX_VALUES: Final = 3_000_000
+"""An export of RabbitMQ reaches the limit on bytes before this one."""
+MAX_LARGE_DOCUMENTS: Final = 2
+
+_THREAD: Final = ThreadPoolExecutor(1, "definitions")
+_Result = TypeVar("_Result")
+
+
+async def off_loop(convert: Callable[[], _Result]) -> _Result:
+    """Convert a document on a thread, after all earlier ones."""
+    return await asyncio.get_running_loop().run_in_executor(_THREAD, convert)
 
 
 class Outcome(NamedTuple):
@@ -39,10 +57,48 @@ class DefinitionsImporter:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._clock = services.broker.clock
+        self._large_documents = 0
+
+    async def authorize(self) -> None:
+        """Refuse a caller that could import nothing, whatever its document has."""
+        principal = require_principal()
+        broker = self._services.broker
+        tenants = self._services.tenants
+        await broker.permit(principal, "cluster.get", Resource())
+        if await broker.access.allows(principal, "tenants.create", Resource()):
+            return
+        for tenant in (principal.tenant,) if principal.tenant else await tenants.list_tenants():
+            if await broker.access.allows(principal, "namespaces.create", Resource(tenant)):
+                return
+            with suppress(ResourceNotFound):  # it was deleted meanwhile
+                for namespace in await tenants.list_namespaces(tenant):
+                    resource = Resource.named(namespace=namespace)
+                    if await broker.access.allows(principal, "exchanges.list", resource):
+                        return
+        with about(
+            "an import needs a permission in each of its namespaces, and nothing was changed"
+        ):
+            default = Resource(principal.tenant or DEFAULT_TENANT, DEFAULT_NAMESPACE)
+            await broker.access.check(principal, "exchanges.list", default)
+
+    @contextmanager
+    def admitted(self, size_bytes: int) -> Iterator[None]:
+        """Count a document while it is in memory. Raises NotOwner if too many are."""
+        is_large = size_bytes > REQUEST_BYTES
+        if is_large and self._large_documents >= MAX_LARGE_DOCUMENTS:
+            raise NotOwner(
+                f"limit of large imports reached ({MAX_LARGE_DOCUMENTS} at a time per broker); try"
+                " again, or use another broker"
+            )
+        self._large_documents += is_large
+        try:
+            yield
+        finally:
+            self._large_documents -= is_large
 
     async def run(
         self,
-        document: object,
+        document: bytes | str,
         *,
         vhosts: Mapping[str, str] | None = None,
         into: str = "",
@@ -51,7 +107,7 @@ class DefinitionsImporter:
         is_continued: bool = False,
         max_s: float = math.inf,
     ) -> Outcome:
-        """Import a parsed document. After `max_s`, it leaves the changes to the next call.
+        """Import a JSON document. After `max_s`, it leaves the changes to the next call.
 
         See `read_definitions` for `vhosts` and `into`, and `Plan` for `is_strict`. A call that
         `is_continued` does not check all items first. An error says whether anything was changed.
@@ -64,10 +120,16 @@ class DefinitionsImporter:
                     " and permissions; try again ten minutes after all brokers were upgraded"
                 )
             tenant = require_principal().tenant or DEFAULT_TENANT
-            definitions = read_definitions(document, tenant, vhosts or {}, into)
+            max_items = self._services.broker.settings.exchanges.max_items
+            definitions = await off_loop(
+                lambda: read_definitions(
+                    parse_json(document, MAX_VALUES), tenant, vhosts or {}, into, max_items
+                )
+            )
             await (plan := Plan(self._services, definitions, is_strict=is_strict)).make()
             if not is_continued:
                 await plan.check()
+                await plan.describe()
         except MagnetarError as error:
             state = INCOMPLETE if is_continued else "nothing was changed"
             raise reworded(error, f"{error}; {state}") from error

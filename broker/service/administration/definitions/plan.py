@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import astuple, dataclass, replace
+from dataclasses import astuple, replace
 from enum import IntEnum, auto
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
@@ -14,18 +14,18 @@ from broker.access.context import require_principal
 from broker.access.rules import Resource, namespace_resource
 from broker.features.queues.routing.matchers import weight_of
 from broker.features.queues.routing.names import named_topic, topology_topic
-from broker.features.queues.routing.policies import MAX_POLICIES, QUORUM, Defaults, Policy
+from broker.features.queues.routing.policies import MAX_POLICIES, QUORUM, Defaults, Policies, Policy
 from broker.features.queues.routing.table import encode_table
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Binding, Exchange, MatchType, Queue
+from broker.service.administration.definitions.effects import Effects
+from broker.service.administration.definitions.services import Services
 from broker.service.administration.definitions.values import (
     Definitions,
     NamespaceDefinitions,
-    User,
 )
-from broker.service.administration.queues.exchanges import ExchangeAdministration
-from broker.service.broker import Broker
 from magnetar.abridge import quoted
+from magnetar.admin.definitions import User
 from magnetar.admin.exchange_values import QueueDefaults, QueueInfo
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
@@ -36,33 +36,17 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import yield_to_loop
-from metadata.store import MetadataStore
 from metadata.tenants import TenantRepository
-from tenants.administration import TenantAdministration
+from serverlib.in_turns import in_turns
 from tenants.exported_hashes import exported_hash, passwords_of
-from tenants.labels import LabelAdministration
-from tenants.pattern_permissions import PatternAdministration, merged
-from tenants.permissions import ADMIN, PermissionAdministration
+from tenants.pattern_permissions import KINDS, merged
+from tenants.permissions import ADMIN
 from tenants.roles import tenant_role
 from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
-from tenants.users import UserAdministration, user_name
+from tenants.users import user_name
 
 AT_ONCE: Final = 32
 _Item = TypeVar("_Item")
-
-
-@dataclass(frozen=True, slots=True)
-class Services:
-    """What an import or export uses. Only `exchanges` and the broker authorize their calls."""
-
-    broker: Broker
-    store: MetadataStore
-    tenants: TenantAdministration
-    permissions: PermissionAdministration
-    patterns: PatternAdministration
-    labels: LabelAdministration
-    users: UserAdministration
-    exchanges: ExchangeAdministration
 
 
 class Phase(IntEnum):
@@ -141,6 +125,9 @@ class Plan:
         self._limits: dict[str, TenantLimits] = {}
         self._new_topics: Counter[str] = Counter()
         self._checks: list[Step] = []
+        self._descriptions: list[Step] = []
+        self._effects = Effects(services)
+        self._final_policies: dict[str, Policies] = {}
         self.steps: dict[Phase, list[Step]] = {one: [] for one in Phase}
 
     async def make(self) -> None:
@@ -154,6 +141,16 @@ class Plan:
         """Raise the refusal that one of the steps would meet later. Each also checks itself."""
         await run_steps(self._checks)
 
+    async def describe(self) -> None:
+        """Note what happens to existing messages and roles. `check` must have passed."""
+        await run_steps(self._descriptions, at_once=1)
+        await self._effects.count_discarded()
+        self._definitions.notes += self._effects.notes
+
+    def _gains(self, tenant: str, role: str, rights: str) -> None:
+        describe = partial(self._effects.of_role, tenant, role, rights)
+        self._descriptions.append(Step(f"role {quoted(role)}", describe))
+
     def _add(self, phase: Phase, what: str, call: Callable[[], Awaitable[object]]) -> None:
         self.steps[phase].append(Step(what, call))
 
@@ -161,7 +158,7 @@ class Plan:
         if self._is_strict or await self._access.allows(self._caller, operation, resource):
             await self._access.check(self._caller, operation, resource)
             return True
-        self._definitions.left_out.append(
+        self._definitions.leave_out(
             f"{what} of {resource}: import them as an administrator of the tenant"
         )
         return False
@@ -218,12 +215,16 @@ class Plan:
         topics = await self._catalog.sizes(resource.tenant, resource.namespace) if exists else {}
         found = await self._requests.topology(self._caller, name) if exists else Topology()
         before = {phase: len(steps) for phase, steps in self.steps.items()}
+        self._final_policies[name] = found.policies
         if may_set:
             self._policies(name, wanted, found)
-        self._exchanges(name, wanted, found)
+        if (final := self._final_policies[name]) is not found.policies:
+            describe = partial(self._effects.of_queues, name, [*found.queues.values()], final)
+            self._descriptions.append(Step(f"policies of {name}", describe))
+        await self._exchanges(name, wanted, found)
         is_restricted = exists and not policies.auto_create_topics
-        new_topics = self._queues(name, wanted, found, {*topics}, is_restricted=is_restricted)
-        self._bindings(name, wanted, found)
+        new_topics = await self._queues(name, wanted, found, {*topics}, is_restricted=is_restricted)
+        await self._bindings(name, wanted, found)
         new = {phase: len(steps) - before[phase] for phase, steps in self.steps.items()}
         items = len(found) + new[Phase.EXCHANGES] + new[Phase.QUEUES] + new[Phase.BINDINGS]
         if items > len(found):
@@ -244,6 +245,9 @@ class Plan:
 
     def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         stored = found.policies
+        keys = {*stored.by_key, *((one.is_operator, one.name) for one in wanted.policies)}
+        if len(keys) > MAX_POLICIES:
+            raise InvalidArgument(f"it would have {len(keys):,} policies; use {MAX_POLICIES:,}")
         phase = Phase.LATE_POLICIES if found.queues else Phase.POLICIES
         unique = _unique(wanted.policies, lambda x: (x.name, x.is_operator))
         for one in sorted(unique, key=lambda x: (x.is_operator, -x.priority, x.name)):
@@ -254,9 +258,6 @@ class Plan:
             if (before := stored.by_key.get((one.is_operator, one.name))) != policy:
                 self._set_policy(phase, what, name, policy)
                 self._definitions.notes += [f"{what} replaces one of that name"] if before else []
-        keys = {*stored.by_key, *((one.is_operator, one.name) for one in wanted.policies)}
-        if len(keys) > MAX_POLICIES:
-            raise InvalidArgument(f"it would have {len(keys):,} policies; use {MAX_POLICIES:,}")
         self._defaults(name, wanted, stored.defaults, phase)
 
     def _defaults(
@@ -283,11 +284,12 @@ class Plan:
             item.check()
 
         self._checks.append(Step(what, check))
+        self._final_policies[name] = self._final_policies[name].changed(item)
         self._add(phase, what, partial(self._requests.set_policy, self._caller, name, item))
 
-    def _exchanges(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+    async def _exchanges(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         requests = self._requests
-        for one in _unique(wanted.exchanges, lambda x: (x.name,)):
+        async for one in in_turns(_unique(wanted.exchanges, lambda x: (x.name,))):
             with about(what := f"exchange {quoted(one.name)}"):
                 flags = one.durable, one.auto_delete, one.internal
                 exchange = Exchange(one.name, one.type, *flags, encode_table(one.arguments))
@@ -298,7 +300,7 @@ class Plan:
             self._checks.append(Step(what, partial(requests.check_exchange, *given)))
             self._add(Phase.EXCHANGES, what, partial(requests.declare_exchange, *given))
 
-    def _queues(
+    async def _queues(
         self,
         name: str,
         wanted: NamespaceDefinitions,
@@ -309,7 +311,7 @@ class Plan:
     ) -> int:
         """Return the number of new topics. `is_restricted` means that each needs a permission."""
         requests, create, new = self._requests, self._services.exchanges.create_queue, 0
-        for one in _unique(wanted.queues, lambda x: (x.name,)):
+        async for one in in_turns(_unique(wanted.queues, lambda x: (x.name,))):
             with about(what := f"queue {quoted(one.name)}"):
                 queue = Queue(one.name, one.durable, one.auto_delete, encode_table(one.arguments))
                 if before := found.active(one.name):
@@ -318,6 +320,9 @@ class Plan:
             what, given = f"{what} in {name}", (self._caller, name, queue)
             has_topic = named_topic(name, one.name).full in topics
             new += not has_topic
+            if has_topic:
+                describe = partial(self._effects.of_topic, name, queue, self._final_policies[name])
+                self._descriptions.append(Step(what, describe))
             if has_topic or is_restricted:  # this check reads metadata, which is slow
                 self._checks.append(Step(what, partial(create, name, one, dry_run=True)))
             else:
@@ -325,13 +330,13 @@ class Plan:
             self._add(Phase.QUEUES, what, partial(requests.declare_queue, *given))
         return new
 
-    def _bindings(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+    async def _bindings(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         requests, seen = self._requests, {*found.bindings()}
         exchanges = {x.name: x.type for x in wanted.exchanges}
         exchanges |= {x.name: x.type for x in found.exchanges.values()}
         queues = {x.name for x in wanted.queues}
         queues |= {x.name for x in found.queues.values() if not x.holder}
-        for one in wanted.bindings:
+        async for one in in_turns(wanted.bindings):
             with about(what := f"binding from {quoted(one.exchange)} to {quoted(one.destination)}"):
                 destinations = exchanges if one.to_exchange else queues
                 for end, known in ((one.exchange, exchanges), (one.destination, destinations)):
@@ -368,6 +373,14 @@ class Plan:
             roles = ", ".join(quoted(one.role) for one in changed)
             change = partial(patterns.set, name, *changed)
             self._add(Phase.PERMISSIONS, f"permissions in {name} of {roles[:200]}", change)
+            if not self._definitions.is_own:
+                self._definitions.notes.append(
+                    f"the permissions in {name} do not cover MQTT; give its users a grant on the"
+                    f" topic {name}/mqtt"
+                )
+        for permission in changed:
+            rights = ", ".join(f"{kind} {quoted(getattr(permission, kind))}" for kind in KINDS)
+            self._gains(name.partition("/")[0], permission.role, f"{rights} in {name}")
         self._definitions.notes += (
             f"the permission of {quoted(one.role)} in {name} replaces its present one"
             for one in changed
@@ -391,7 +404,7 @@ class Plan:
             names = {*await services.users.list(tenant)}
             administrators = (await services.tenants.get_tenant(tenant)).admin_roles
         before, of_cluster = len(names), {*await services.users.list("")}
-        for one in users:
+        async for one in in_turns(users):
             role, what = one.name, f"user {quoted(one.name)} of {tenant}"
             if one.password or one.password_hash:
                 name = user_name(one.name)
@@ -412,13 +425,14 @@ class Plan:
                 await self._access.check(self._caller, "permissions.set", Resource(tenant))
                 grant = partial(services.permissions.grant, role, [ADMIN], tenant=tenant)
                 self._add(Phase.PERMISSIONS, f"administrator {quoted(role)} of {tenant}", grant)
+                self._gains(tenant, role, f"the administration of tenant {tenant}")
         if limit and len(names) > before:
             _check_room(f"users in tenant {tenant}", len(names), limit, "max_users")
 
     async def _compare(self, what: str, user: User) -> None:
         stored = await self._services.users.export(user.tenant, user.name)
         if user.password or stored.password_hash != exported_hash(passwords_of(user.password_hash)):
-            self._definitions.left_out.append(f"password of {what}: the user keeps its present one")
+            self._definitions.leave_out(f"password of {what}: the user keeps its present one")
 
 
 async def _unless_it_exists(create: Callable[[], Awaitable[object]]) -> None:

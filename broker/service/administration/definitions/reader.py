@@ -3,29 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from shlex import quote
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from broker.features.queues.routing.policies import CLASSIC, QUORUM, policy_keys
 from broker.features.queues.routing.topology import BUILT_IN
 from broker.features.queues.routing.values import DELAYED_TYPE, RESERVED_PREFIX, MatchType
 from broker.service.administration.definitions.values import (
-    ADMINISTRATOR,
     MANAGEMENT,
     MONITORING,
     OPERATOR_POLICY,
     OWN_DEFAULTS,
-    OWN_HASH,
-    RABBITMQ_HASH,
     Definitions,
-    Json,
     NamespaceDefinitions,
-    User,
     namespace_of,
 )
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.definitions import ADMINISTRATOR, GUEST, Entry, User, user_of
 from magnetar.admin.exchange_values import (
     EXCHANGE_ARGUMENTS,
     QUEUE_ARGUMENTS,
@@ -36,7 +32,6 @@ from magnetar.admin.exchange_values import (
     QueuePolicy,
 )
 from magnetar.errors import InvalidArgument
-from tenants.imported_hashes import matcher_of
 from tenants.labels import Labels, check_tags
 from tenants.pattern_permissions import KINDS, check_permission
 from tenants.users import check_user
@@ -44,82 +39,45 @@ from tenants.users import check_user
 DELIVERY_LIMIT: Final = 20
 CONSUMER_TIMEOUT_MS: Final = 30 * 60_000
 """RabbitMQ's defaults. It has the delivery limit from version 4 on."""
-GUEST: Final = "guest"
+MAX_ITEMS: Final = 1_000_000
+"""The limit on the items that a document becomes. A user counts in each of its tenants."""
 _IMPORTED: Final = ("vhosts", "exchanges", "queues", "bindings", "policies", "users", "permissions")
 _ALSO_READ: Final = ("parameters", "topic_permissions", "metadata", OWN_DEFAULTS)
 _OF_NO_USE: Final = ("internal_cluster_id", "imported_definition_hash_value")
-_KINDS: Final = {
-    str: "text",
-    int: "a whole number",
-    bool: "true or false",
-    dict: "an object",
-    list: "a list",
-}
 _LOST_WITH_TAGS: Final = {
     MANAGEMENT: "",
     ADMINISTRATOR: "",
     MONITORING: "it reads all imported queues, but only administrators list connections",
     "policymaker": "only administrators of the tenant change policies",
 }
-_Value = TypeVar("_Value")
 
 
 def read_definitions(
-    document: object, tenant: str, vhosts: Mapping[str, str], into: str = ""
+    document: object,
+    tenant: str,
+    vhosts: Mapping[str, str],
+    into: str = "",
+    max_items: int = MAX_ITEMS,
 ) -> Definitions:
     """Convert a parsed document. Raises InvalidArgument.
 
     `vhosts` gives virtual hosts other namespaces, or "" to leave them out. `into` is the namespace
     for all items, which excludes users. `tenant` gets the users of a document without namespaces.
+    `max_items` limits the exchanges, queues and bindings of each namespace.
     """
     if not isinstance(document, dict) or not any(x in document for x in (*_IMPORTED, "parameters")):
         raise InvalidArgument(
             "the file has no definitions; create it with `rabbitmqctl export_definitions`"
         )
-    return _Reader(_Entry("the file", document), vhosts, into).read(tenant)
-
-
-@dataclass
-class _Entry:
-    where: str
-    fields: Json
-
-    def get(self, name: str, kind: type[_Value], default: _Value | None = None) -> _Value:
-        value = self.fields.get(name)
-        if value is None or (kind is dict and value == []):  # Erlang's empty table
-            value = default
-        if type(value) is not kind:
-            shown = "another type" if "password" in name else quoted(value)
-            raise InvalidArgument(f"{self.where}: {name} must be {_KINDS[kind]}, not {shown}")
-        if isinstance(value, str) and value.encode(errors="replace").decode() != value:
-            raise InvalidArgument(f"{self.where}: {name} is not valid Unicode")
-        return value
-
-    def part(self, name: str) -> _Entry:
-        return _Entry(f"{self.where}.{name}", self.get(name, dict, {}))
-
-    def words(self, name: str) -> list[str]:
-        """Return a list of texts, which old releases write as one text with commas."""
-        value = self.fields.get(name)
-        found = value.split(",") if isinstance(value, str) else self.get(name, list, [])
-        return [
-            word
-            for one in found
-            if (word := _Entry(self.where, {name: one}).get(name, str).strip())
-        ]
-
-    def entries(self, section: str) -> Iterator[_Entry]:
-        for index, fields in enumerate(self.get(section, list, [])):
-            if not isinstance(fields, dict):
-                raise InvalidArgument(f"{section}[{index}] must be an object")
-            yield _Entry(f"{section}[{index}]", fields)
+    return _Reader(Entry("the file", document), vhosts, into, max_items).read(tenant)
 
 
 class _Reader:
-    def __init__(self, file: _Entry, vhosts: Mapping[str, str], into: str) -> None:
+    def __init__(self, file: Entry, vhosts: Mapping[str, str], into: str, max_items: int) -> None:
         self._file = file
         self._found = Definitions(OWN_DEFAULTS in file.fields)
-        self._leave_out = self._found.left_out.append
+        self._leave_out = self._found.leave_out
+        self._max_items = max_items
         self._chosen = {"/": into} if into else vhosts
         self._found.listed.update(namespace_of(one) for one in vhosts.values() if one)
         self._is_one_host = bool(into)
@@ -148,16 +106,27 @@ class _Reader:
                 host = "/" if self._is_one_host else entry.get("vhost", str, unnamed)
                 if (namespace := self._namespace(host)) is not None:
                     add(entry, host, namespace)
+                    self._check_items(host, namespace)
         for host, namespace in self._hosts.items():
             if namespace is not None:
-                self._found.left_out += self._discarded(host, namespace)
+                for description in self._discarded(host, namespace):
+                    self._leave_out(description)
         if unused := sorted(self._chosen.keys() - self._hosts.keys() - {"/" * self._is_one_host}):
             raise InvalidArgument(f"the file has no virtual host {quoted(unused[0])}; fix --vhost")
         self._users(tenant)
         for section, items in file.fields.items():
             if section not in (*_IMPORTED, *_ALSO_READ) and isinstance(items, list | dict):
-                self._found.left_out += (_described(section, x) for x in items if _is_of_use(x))
+                for item in filter(_is_of_use, items):
+                    self._leave_out(_described(section, item))
         return self._found
+
+    def _check_items(self, host: str, namespace: NamespaceDefinitions) -> None:
+        count = len(namespace.exchanges) + len(namespace.queues) + len(namespace.bindings)
+        if count > self._max_items:
+            raise InvalidArgument(
+                f"virtual host {quoted(host)} has more than {self._max_items:,} exchanges, queues"
+                " and bindings; raise the setting exchanges.max_items"
+            )
 
     # --- virtual hosts
 
@@ -197,7 +166,7 @@ class _Reader:
         limit = None if version.startswith(("2.", "3.")) else DELIVERY_LIMIT
         return QueueDefaults("", limit, CONSUMER_TIMEOUT_MS)
 
-    def _virtual_host(self, entry: _Entry, host: str) -> None:
+    def _virtual_host(self, entry: Entry, host: str) -> None:
         if (namespace := self._namespace(host)) is None:
             return
         self._found.listed.add(namespace_of(self._chosen.get(host, host)))
@@ -217,7 +186,7 @@ class _Reader:
         if entry is not self._file and entry.fields.get("limits"):
             self._leave_out(f"limits {where}: use `magnetar admin tenants set-limits`")
 
-    def _own_defaults(self, entry: _Entry, _host: str, namespace: NamespaceDefinitions) -> None:
+    def _own_defaults(self, entry: Entry, _host: str, namespace: NamespaceDefinitions) -> None:
         limit, timeout_ms = (
             None if entry.fields.get(name) is None else entry.get(name, int)
             for name in ("delivery_limit", "consumer_timeout_ms")
@@ -226,7 +195,7 @@ class _Reader:
 
     # --- policies
 
-    def _parameter(self, entry: _Entry, host: str, namespace: NamespaceDefinitions) -> None:
+    def _parameter(self, entry: Entry, host: str, namespace: NamespaceDefinitions) -> None:
         if (component := entry.get("component", str, "")) == OPERATOR_POLICY:
             value = entry.part("value")
             value.fields = value.fields | {"name": entry.get("name", str)}
@@ -237,7 +206,7 @@ class _Reader:
 
     def _policy(
         self,
-        entry: _Entry,
+        entry: Entry,
         host: str,
         namespace: NamespaceDefinitions,
         *,
@@ -280,7 +249,7 @@ class _Reader:
                         f" because exchange {quoted(target)} is left out"
                     )
 
-    def _arguments(self, entry: _Entry, what: str, known: Iterable[str]) -> dict[str, Any]:
+    def _arguments(self, entry: Entry, what: str, known: Iterable[str]) -> dict[str, Any]:
         arguments = {}
         for name, value in entry.get("arguments", dict, {}).items():
             if name in known:
@@ -291,7 +260,7 @@ class _Reader:
                 )
         return arguments
 
-    def _exchange(self, entry: _Entry, host: str, namespace: NamespaceDefinitions) -> None:
+    def _exchange(self, entry: Entry, host: str, namespace: NamespaceDefinitions) -> None:
         name, kind = entry.get("name", str), entry.get("type", str)
         if name in BUILT_IN:
             return
@@ -312,7 +281,7 @@ class _Reader:
                 )
             )
 
-    def _queue(self, entry: _Entry, host: str, namespace: NamespaceDefinitions) -> None:
+    def _queue(self, entry: Entry, host: str, namespace: NamespaceDefinitions) -> None:
         name, durable = entry.get("name", str), entry.get("durable", bool, True)
         auto_delete = entry.get("auto_delete", bool, False)
         kind = entry.get("arguments", dict, {}).get("x-queue-type", entry.fields.get("type"))
@@ -331,7 +300,7 @@ class _Reader:
             arguments.setdefault("x-queue-type", CLASSIC if kind == CLASSIC else QUORUM)
         namespace.queues.append(QueueInfo(name, durable, auto_delete, arguments))
 
-    def _binding(self, entry: _Entry, host: str, namespace: NamespaceDefinitions) -> None:
+    def _binding(self, entry: Entry, host: str, namespace: NamespaceDefinitions) -> None:
         source, destination = entry.get("source", str), entry.get("destination", str)
         if (kind := entry.get("destination_type", str)) not in ("queue", "exchange"):
             raise InvalidArgument(
@@ -351,11 +320,11 @@ class _Reader:
 
     # --- users and permissions
 
-    def _topic_permission(self, entry: _Entry, host: str, _: NamespaceDefinitions) -> None:
+    def _topic_permission(self, entry: Entry, host: str, _: NamespaceDefinitions) -> None:
         if {entry.get("write", str, ""), entry.get("read", str, "")} != {".*"}:
             self._restricted.add((entry.get("user", str), host))
 
-    def _permission(self, entry: _Entry, host: str, namespace: NamespaceDefinitions) -> None:
+    def _permission(self, entry: Entry, host: str, namespace: NamespaceDefinitions) -> None:
         permission = PatternPermission(entry.get("user", str), *(entry.get(x, str) for x in KINDS))
         why = ""
         try:
@@ -385,7 +354,7 @@ class _Reader:
                 found.add(namespace_of(self._chosen.get(host, host)).partition("/")[0])
         readers = []
         for entry in self._file.entries("users"):
-            user, tags = _user(entry), entry.words("tags")
+            user, tags = user_of(entry), entry.words("tags")
             if self._found.is_own:  # its permissions already say what the other tags allow
                 tags = [ADMINISTRATOR] * user.is_administrator
             own = homes.get(user.name, tenants if len(tenants) == 1 else set())
@@ -398,6 +367,11 @@ class _Reader:
             self._found.users += (replace(user, tenant=one) for one in sorted(own))
             if sees_all and not user.is_administrator:
                 readers.append(user.name)
+            if len(self._found.users) + len(readers) * len(self._found.namespaces) > MAX_ITEMS:
+                raise InvalidArgument(
+                    f"the file needs more than {MAX_ITEMS:,} users and permissions; import fewer"
+                    " virtual hosts at a time"
+                )
         for namespace in self._found.namespaces.values():
             roles = {one.role for one in namespace.permissions}
             namespace.permissions += (PatternPermission(x) for x in readers if x not in roles)
@@ -414,13 +388,13 @@ class _Reader:
                 check_permission(PatternPermission(user.name))
         except InvalidArgument as error:
             return str(error)
-        if user.name == GUEST and _has_password(user, GUEST):
+        if user.has_public_password:
             for one in self._found.namespaces.values():
                 one.permissions = [x for x in one.permissions if x.role != GUEST]
             return "its password is public, so it is left out with its permissions"
         return "" if tenants else "it has no permission in an imported virtual host"
 
-    def _describe_losses(self, entry: _Entry, user: User, tags: list[str]) -> None:
+    def _describe_losses(self, entry: Entry, user: User, tags: list[str]) -> None:
         what = f"user {quoted(user.name)}"
         if not user.password and not user.password_hash:
             self._leave_out(
@@ -433,21 +407,6 @@ class _Reader:
                 self._leave_out(f"tag {quoted(tag)} of {what}: {lost}")
         if entry.fields.get("limits"):
             self._leave_out(f"limits of {what}: use `magnetar admin tenants set-limits`")
-
-
-def _user(entry: _Entry) -> User:
-    hashed = entry.get(OWN_HASH, str, "") or entry.get("password_hash", str, "")
-    if hashed and not hashed.startswith("$"):
-        hashed = RABBITMQ_HASH + hashed
-    password = "" if hashed else entry.get("password", str, "")
-    tags, groups = tuple(entry.words("tags")), tuple(entry.words("groups"))
-    return User("", entry.get("name", str), ADMINISTRATOR in tags, groups, hashed, password, tags)
-
-
-def _has_password(user: User, password: str) -> bool:
-    if user.password_hash.startswith(RABBITMQ_HASH):
-        return matcher_of(user.password_hash)(password)
-    return user.password == password
 
 
 def _is_of_use(item: object) -> bool:

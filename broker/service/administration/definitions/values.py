@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from magnetar.admin.acl_values import PatternPermission
+from magnetar.admin.definitions import ADMINISTRATOR, User
 from magnetar.admin.exchange_values import (
     BindingInfo,
     ExchangeInfo,
@@ -17,14 +18,12 @@ from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.users import UserRecord
 from tenants.labels import Labels
 
-ADMINISTRATOR: Final = "administrator"
+MAX_LEFT_OUT: Final = 10_000
 MONITORING: Final = "monitoring"
 MANAGEMENT: Final = "management"
 OPERATOR_POLICY: Final = "operator_policy"
-RABBITMQ_HASH: Final = "$rabbitmq$"
 OWN_DEFAULTS: Final = "magnetar_queue_defaults"
-OWN_HASH: Final = "magnetar_password_hash"
-"""These two keys hold what RabbitMQ's format has no place for. RabbitMQ ignores them."""
+"""This key holds what RabbitMQ's format has no place for. RabbitMQ ignores it."""
 
 Json = dict[str, Any]
 
@@ -61,19 +60,6 @@ class NamespaceDefinitions:
     defaults: QueueDefaults = field(default_factory=QueueDefaults)
 
 
-@dataclass(frozen=True, slots=True)
-class User:
-    """A user of one tenant. Without a password or a hash, it is only a role."""
-
-    tenant: str
-    name: str
-    is_administrator: bool = False
-    groups: tuple[str, ...] = ()
-    password_hash: str = field(default="", repr=False)
-    password: str = field(default="", repr=False)
-    tags: tuple[str, ...] = ()
-
-
 @dataclass
 class Definitions:
     """The content of a document, and descriptions of what is not imported as it is."""
@@ -88,6 +74,14 @@ class Definitions:
     users: list[User] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    _unlisted: int = 0
+
+    def leave_out(self, description: str) -> None:
+        """List an item that is not imported. After `MAX_LEFT_OUT`, the last line counts them."""
+        if len(self.left_out) >= MAX_LEFT_OUT:
+            self._unlisted += 1
+            description = f"{self._unlisted:,} more items"
+        self.left_out[MAX_LEFT_OUT:] = [description]
 
     def report(self) -> Json:
         """Return the report of an import, which has no passwords."""

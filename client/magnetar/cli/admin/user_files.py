@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import unicodedata
-from dataclasses import dataclass, field
 from pathlib import Path
 
+from magnetar.admin.definitions import Entry, User, user_of
+from magnetar.cli.parsing.definitions_file import parse_document
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import text_of
 
 
-@dataclass(frozen=True, slots=True)
-class FileUser:
-    """A user in a file. RabbitMQ's definitions may have a clear password, or none at all."""
-
-    name: str
-    password_hash: str = field(default="", repr=False)
-    password: str = field(default="", repr=False)
-    groups: tuple[str, ...] = ()
-
-
-def users_in(path: Path) -> list[FileUser]:
+def users_in(path: Path) -> list[User]:
     """Return a file's users. Raises InvalidArgument, whose message never quotes a secret."""
     text = text_of(path)
     users = _definitions(path, text) if text.lstrip().startswith(("{", "[")) else _lines(path, text)
@@ -35,7 +25,7 @@ def users_in(path: Path) -> list[FileUser]:
     return users
 
 
-def _lines(path: Path, text: str) -> list[FileUser]:
+def _lines(path: Path, text: str) -> list[User]:
     users = []
     for number, line in enumerate(map(str.strip, text.splitlines()), 1):
         if line and not line.startswith("#"):
@@ -47,30 +37,17 @@ def _lines(path: Path, text: str) -> list[FileUser]:
                     else "if the file is JSON, remove what comes before the first {"
                 )
                 raise InvalidArgument(f"{path}, line {number}: expected NAME:HASH; {remedy}")
-            users.append(FileUser(name, hashed))
+            users.append(User(name, hashed))
     return users
 
 
-def _definitions(path: Path, text: str) -> list[FileUser]:
+def _definitions(path: Path, text: str) -> list[User]:
+    parsed = parse_document(path, text)
+    file = Entry("the file", parsed if isinstance(parsed, dict) else {"users": parsed})
     try:
-        parsed = json.loads(text)
-    except json.JSONDecodeError as error:
-        raise InvalidArgument(f"{path}, line {error.lineno}: invalid JSON: {error.msg}") from None
-    listed = parsed.get("users", []) if isinstance(parsed, dict) else parsed
-    users = []
-    for number, one in enumerate(listed if isinstance(listed, list) else [None], 1):
-        fields = one if isinstance(one, dict) else {}
-        name, hashed, password = (
-            fields.get(x) or "" for x in ("name", "password_hash", "password")
-        )
-        groups = fields.get("groups", [])
-        texts = [name, hashed, password, *groups] if isinstance(groups, list) else [None]
-        if not name or not all(isinstance(x, str) for x in texts):
-            raise InvalidArgument(
-                f"{path}, user {number}: expected a name, and only text in its fields; write the"
-                " file with `rabbitmqctl export_definitions` or `magnetar admin users export`"
-            )
-        if hashed and not hashed.startswith("$"):
-            hashed = f"$rabbitmq${hashed}"
-        users.append(FileUser(name, hashed, password, tuple(groups)))
-    return users
+        return [*map(user_of, file.entries("users"))]
+    except InvalidArgument as error:
+        raise InvalidArgument(
+            f"{path}, {error}; write the file with `rabbitmqctl export_definitions` or"
+            " `magnetar admin users export`"
+        ) from None

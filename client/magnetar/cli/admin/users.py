@@ -12,8 +12,9 @@ from typing import Annotated, Final
 
 import typer
 
+from magnetar.admin.definitions import User
 from magnetar.cli.admin.arguments import administration
-from magnetar.cli.admin.user_files import FileUser, users_in
+from magnetar.cli.admin.user_files import users_in
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.users import read_password
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -273,9 +274,12 @@ def import_users(
     imported, and the command fails.
     """
     tenant, users = _owner(tenant, cluster), users_in(file)
+    if any(user.has_public_password for user in users):
+        users = [user for user in users if not user.has_public_password]
+        typer.echo("left out: user 'guest': its password is public", err=True)
     existing = invalid = 0
 
-    def create_user(one: FileUser) -> ResourceExists | InvalidArgument | None:
+    def create_user(one: User) -> ResourceExists | InvalidArgument | None:
         roles = [*one.groups, *(groups or ())]
         try:
             if one.password_hash:

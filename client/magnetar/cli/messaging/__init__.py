@@ -14,6 +14,5 @@ Messages and results go to stdout, and everything else goes to stderr.
 - `peeking`: fetches a subscription's next messages without consuming them.
 - `perf`: `magnetar perf`.
 - `load`: the load generator of `magnetar perf`.
-- `exchanges`: publishes to an exchange, and imports and exports RabbitMQ's definitions, whose files
-  `definitions_file` reads and writes.
+- `exchanges`: publishes to an exchange, and imports and exports RabbitMQ's definitions.
 """

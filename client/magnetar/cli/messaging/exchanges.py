@@ -84,7 +84,7 @@ def import_file(
 
     Everything is checked before the first change. The report lists what was left out.
     """
-    from magnetar.cli.messaging.definitions_file import read_document
+    from magnetar.cli.parsing.definitions_file import read_document
 
     document, vhosts = read_document(file), {}
     for pair in vhost or []:
@@ -137,7 +137,7 @@ def export_file(
 
     Only a superuser gets the users' password hashes.
     """
-    from magnetar.cli.messaging.definitions_file import write_document
+    from magnetar.cli.parsing.definitions_file import write_document
 
     with administration(url) as admin:
         document = admin.exchanges.export_definitions(namespace or [])

@@ -49,7 +49,7 @@ async def test_a_login_needs_credentials_and_an_existing_namespace(nodes):
                 pass
 
 
-async def test_a_queue_gets_the_unread_messages_of_its_topic_and_needs_a_consumer(nodes):
+async def test_a_queue_gets_the_unread_messages_of_its_topic(nodes):
     topic = "shop/sales/audit"
     async with (
         client(nodes[0], "boss") as boss,
@@ -61,10 +61,9 @@ async def test_a_queue_gets_the_unread_messages_of_its_topic_and_needs_a_consume
                 await producer.send(body)
         await boss.admin.topics.unload(topic)
         with pytest.raises(Closed, match="403"):
-            await app.declare("audit")
+            await app.declare("audit", max_length=1)
         assert not await boss.admin.subscriptions.list(topic)
 
-        await worker.declare("audit")
         await app.open_channel()
         await app.declare("audit")
         await app.declare("new")
@@ -75,6 +74,37 @@ async def test_a_queue_gets_the_unread_messages_of_its_topic_and_needs_a_consume
         await worker.declare("audit")
 
         assert await worker.drained("audit") == [b"b", b"c"]
+
+
+async def test_a_producer_declares_a_queue_over_a_topic_only_if_that_harms_nobody(nodes):
+    async with client(nodes[0], "boss") as boss, as_role(nodes[1], "app") as app:
+        for name in ("empty", "unread", "subscribed", "retained", "capped", "prepared"):
+            async with boss.create_producer(f"shop/sales/{name}") as producer:
+                if name != "empty":
+                    await producer.send(b"of another client")
+        await boss.admin.subscriptions.create("shop/sales/subscribed", "other")
+        await boss.admin.subscriptions.create("shop/sales/prepared", "queue")
+        await boss.admin.policies.set({"retention_minutes": 5}, topic="shop/sales/retained")
+        await boss.admin.topics.unload("shop/sales/retained")
+        policy = {"name": "cap", "pattern": "capped", "definition": {"max-length": 0}}
+        await boss.admin.exchanges.import_definitions(
+            {"policies": [policy | {"vhost": "shop/sales"}]}
+        )
+
+        for name, options in [
+            ("subscribed", {}),
+            ("retained", {}),
+            ("capped", {}),
+            ("unread", {"message_ttl": 1}),
+            ("unread", {"auto_delete": True}),
+            ("empty", {"expires": 1}),
+        ]:
+            with pytest.raises(Closed, match="403"):
+                await app.declare(name, **options)
+            await app.open_channel()
+        for name in ("empty", "unread", "prepared"):
+            await app.declare(name)
+        assert await app.count("unread") == 1
 
 
 async def _backlog(sdk, topic: str) -> int:

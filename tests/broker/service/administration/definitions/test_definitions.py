@@ -8,10 +8,12 @@ from copy import deepcopy
 from hashlib import sha256
 
 import pytest
+from typer.testing import CliRunner
 
 from broker.service.administration.definitions.reader import read_definitions
 from magnetar.admin.acl_values import PatternPermission
 from magnetar.admin.exchange_values import QueueDefaults
+from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Unauthorized
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
@@ -265,3 +267,57 @@ def test_the_export_of_one_virtual_host_is_known_by_its_name():
     found = read_definitions(document, "public", {})
     assert [*found.namespaces] == ["public/default"]
     assert "--vhost sales=public/sales" in found.notes[0]
+
+
+async def test_the_report_counts_discarded_messages_and_names_roles_that_gain(node, admin):
+    await admin.queues.create("invoices")
+    await admin.queues.create("refusing", arguments={"x-overflow": "reject-publish"})
+    await admin.permissions.grant("dashboard", ["consume"], topic="figures")
+    async with client(node, "root") as root:
+        for topic in ("invoices", "refusing", "plain"):
+            async with root.create_producer(topic) as producer:
+                await (await producer.send_many([b"x"] * 20))
+    await admin.topics.unload("invoices")
+    document = {
+        "users": [{"name": "dashboard", "password_hash": hashed("p"), "tags": "administrator"}],
+        "permissions": [{"user": name, **ANYTHING} for name in ("dashboard", "newcomer")],
+        "policies": [{"name": "cap", "pattern": ".*", "definition": {"max-length": 5}}],
+        "queues": [{"name": "plain"}],
+    }
+
+    async def lengths():
+        return [(await admin.queues.get(x)).messages for x in ("invoices", "refusing", "plain")]
+
+    report = await admin.exchanges.import_definitions(document, dry_run=True)
+
+    assert [note for note in report["notes"] if "discards" in note] == [
+        f"queue {name!r} in public/default: max-length 5 discards 15 of its 20 waiting message(s)"
+        for name in ("invoices", "plain")
+    ]
+    patterns, administration = (note for note in report["notes"] if "gains" in note)
+    assert "'dashboard' gains configure '.*'" in patterns
+    assert "dashboard' gains the administration" in administration
+    assert any("MQTT" in note for note in report["notes"])
+    assert await admin.exchanges.import_definitions(document) == report
+    await eventually(lengths, [5, 20, 5])
+    assert (await admin.exchanges.import_definitions(document))["notes"] == []
+
+
+def test_the_reader_stops_at_its_limits():
+    found = read_definitions({"queues": [], "unknown": [0] * 10_005}, "public", {})
+    assert found.left_out[10_000:] == ["5 more items"]
+    with pytest.raises(InvalidArgument, match="max_items"):
+        read_definitions({"queues": [{"name": "a"}, {"name": "b"}, 0]}, "public", {}, max_items=1)
+
+
+@pytest.mark.parametrize("secret", [{"password": "guest"}, {"password_hash": hashed("guest")}])
+async def test_the_import_of_users_leaves_out_guest_too(made, tmp_path, secret):
+    file = tmp_path / "definitions.json"
+    users = [{"name": "guest", **secret}, {"name": "billing", "password_hash": hashed("guest")}]
+    file.write_text(json.dumps({"users": users}))
+    async with made.broker("b1") as node, client(node) as sdk:
+        url = f"magnetar://{node.address}"
+        arguments = ["admin", "users", "import", str(file), "--tenant", "public", "--url", url]
+        result = await asyncio.to_thread(CliRunner().invoke, app, arguments)
+        assert (result.exit_code, "left out: user 'guest'" in result.stderr) == (0, True)
+        assert [*await sdk.admin.users.list(tenant="public")] == ["billing"]

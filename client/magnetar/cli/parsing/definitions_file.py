@@ -1,4 +1,4 @@
-"""Reads and writes the files of RabbitMQ's definitions. The broker interprets their content."""
+"""Reads and writes the files of RabbitMQ's definitions."""
 
 from __future__ import annotations
 
@@ -21,14 +21,22 @@ def read_document(file: Path) -> dict[str, Any]:
             content = opened.read(MAX_FILE_BYTES + 1)
         if len(content) > MAX_FILE_BYTES:
             raise InvalidArgument(f"{file} has over 64 MiB; export one virtual host at a time")
-        document = json.loads(content, object_pairs_hook=_unique)  # detects UTF-16 and a BOM
-    except (OSError, ValueError, RecursionError) as error:
+    except OSError as error:
         raise InvalidArgument(f"cannot read {file} as JSON: {error}") from None
+    document = parse_document(file, content)
     if not isinstance(document, dict):
         raise InvalidArgument(
             f"{file} has no definitions; create it with `rabbitmqctl export_definitions`"
         )
     return document
+
+
+def parse_document(file: Path, content: bytes | str) -> object:
+    """Parse a file's content. Raises InvalidArgument."""
+    try:
+        return json.loads(content, object_pairs_hook=_unique)  # detects UTF-16 and a BOM
+    except (ValueError, RecursionError) as error:
+        raise InvalidArgument(f"cannot read {file} as JSON: {error}") from None
 
 
 def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
