@@ -194,6 +194,13 @@ CATALOG = (
         symptom="has skipped .* without an error|names two messages",
     ),
     Mutant(
+        "skipped_messages_are_freed",
+        "a first subscription at the end deletes a topic's unread messages",
+        (Change("broker/topic/retention/holds.py", "yield skipped", "pass"),),
+        sites=1,
+        symptom="skipped messages are left",
+    ),
+    Mutant(
         "queue_starts_at_the_end",
         "declaring a queue deletes a topic's unread messages",
         (

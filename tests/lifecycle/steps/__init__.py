@@ -24,6 +24,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     retaining,
     rocketmq,
     schemas,
+    skipping,
     topics,
     transactions,
     users,
