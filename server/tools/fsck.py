@@ -73,8 +73,9 @@ async def fsck(
 ) -> Report:
     """Check the owner and the copies of every ledger in the cluster.
 
-    If `repair` is true, missing copies are added and empty orphans are deleted. An orphan is a
-    ledger that no topic uses. If `discard` is also true, orphans with entries are deleted too.
+    If `repair` is true, missing copies are added, and the orphans that are empty or unfinished
+    snapshots are deleted. An orphan is a ledger that no topic uses. If `discard` is also true, the
+    other orphans are deleted too.
     Of an object, the index and the size are checked, or with `deep` every byte. Raises
     MetadataError.
     """
@@ -109,7 +110,13 @@ async def fsck(
     report.findings = findings + [
         Finding(one.ledger_id, one.problem, owners.get(one.ledger_id, ""))
         for one in report.findings
+        if one.ledger_id not in orphans.harmless
     ]
+    if orphans.harmless:
+        report.notes.append(
+            "empty ledgers and unfinished snapshots that stopped brokers have left:"
+            f" {len(orphans.harmless):,}; --repair deletes them"
+        )
     await check_objects(parts, objects, offloaded, report, deep=deep, with_others=not damaged)
     if damaged:
         report.notes.append("orphans were not searched, because a damaged topic may use them")

@@ -13,9 +13,10 @@ from magnetar.errors import InvalidFrame, LedgerError, LedgerNotFound
 from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.brokers import decode_broker
-from metadata.ledgers import ADOPTED_PROPERTIES
+from metadata.ledgers import ADOPTED_PROPERTIES, STATE_PROPERTIES, LedgerMetadata, LedgerState
 from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
+from metadata.restorations import Restorations
 
 ORPHAN_AFTER_MS: Final = 600_000
 """The minimum age at which a ledger without a topic counts as an orphan.
@@ -34,8 +35,8 @@ class Orphans:
     def __init__(self, parts: RepairParts, *, repair: bool, discard: bool) -> None:
         """Create a checker for orphans, which are ledgers that no topic lists.
 
-        If `repair` is true, empty orphans are deleted. If `discard` is also true, orphans with
-        entries are deleted too.
+        If `repair` is true, empty orphans and unfinished snapshots are deleted. If `discard` is
+        also true, other orphans with entries are deleted too.
         """
         self._parts = parts
         self._repair = repair
@@ -43,6 +44,8 @@ class Orphans:
         self._old_ms = parts.clock.wall_ms() - ORPHAN_AFTER_MS
         self._broker_by_session: dict[str, str] = {}
         self.deleted = 0
+        self.harmless: set[LedgerId] = set()
+        """The orphans that an ordinary kill leaves, and that `repair` would delete."""
 
     async def note_creators(self) -> None:
         """Remember the metadata sessions of the running brokers.
@@ -59,7 +62,7 @@ class Orphans:
         """Delete a ledger that belongs to no topic, if the deletion is allowed and safe.
 
         If the ledger is kept, returns the reason for the operator. Returns None if the ledger no
-        longer exists, or is too new to count as an orphan.
+        longer exists, is harmless, or is too new to count as an orphan.
         """
         try:
             return await self._settle(ledger_id)
@@ -77,10 +80,30 @@ class Orphans:
         if broker := self._broker_by_session.get(metadata.creator_session):
             return f"it can be deleted once broker {broker} has restarted"
         if not self._repair:
+            is_empty = (await self._parts.ledgers.preview(ledger_id)).last_entry < 0
+            if (is_empty or _is_snapshot(metadata)) and await self._follows_restores(ledger_id):
+                self.harmless.add(ledger_id)
+                return None
             return "--repair deletes it if it is empty"
         # Only recovery finds the true end, also on bookies that restored metadata forgot (R8).
-        if not self._discard and (await self._parts.ledgers.recover(ledger_id)).last_entry >= 0:
+        if (
+            not self._discard
+            and (await self._parts.ledgers.recover(ledger_id)).last_entry >= 0
+            and not (_is_snapshot(metadata) and await self._follows_restores(ledger_id))
+        ):
             return "see its entries with `magnetar ledger read`; --discard-orphans deletes them"
         await self._parts.ledgers.delete(ledger_id)
         self.deleted += 1
         return None
+
+    async def _follows_restores(self, ledger_id: LedgerId) -> bool:
+        """Return whether no restore can have undone the write that listed the ledger.
+
+        Call it after a request to the bookies, because they record a restore before they respond.
+        """
+        return ledger_id >= (await Restorations(self._parts.store).read()).end
+
+
+def _is_snapshot(orphan: LedgerMetadata) -> bool:
+    """A state ledger takes nothing but a snapshot until its topic lists it (M4)."""
+    return orphan.properties == STATE_PROPERTIES and orphan.state is not LedgerState.CLOSED

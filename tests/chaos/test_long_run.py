@@ -20,7 +20,6 @@ from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, sync
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run.faults import SPARED, Faults
-from tests.chaos.long_run.ledgers import check_ledgers
 from tests.chaos.long_run.tellers import Tellers
 from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until
 from tests.chaos.long_run.usage import Usage, descriptors, size_mb
@@ -137,7 +136,7 @@ class Run:
         self.back_up()
         print(succeed("backup", "verify", self.backups))
         store = f"--object-store={self.objects}"
-        print(check_ledgers(self.cluster.metadata_url, store, "--deep"))
+        print(succeed("fsck", "--metadata", self.cluster.metadata_url, "--repair", store, "--deep"))
 
 
 def test_nothing_is_lost_and_nothing_grows_under_random_faults(tmp_path, caplog, monkeypatch):

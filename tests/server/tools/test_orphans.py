@@ -7,7 +7,7 @@ import pytest
 from ledger.quorum import Quorums
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRegistration, BrokerRepository
-from metadata.ledgers import ADOPTED_PROPERTIES
+from metadata.ledgers import ADOPTED_PROPERTIES, STATE_PROPERTIES
 from metadata.restorations import Restorations
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.topics import TopicRecord
@@ -31,7 +31,7 @@ async def test_repair_deletes_an_empty_orphan_and_keeps_even_one_unconfirmed_ent
     empty, used = [await world.store.create(Quorums()) for _ in range(2)]
     await used.add(b"message")
 
-    assert len((await fsck(world.parts)).findings) == 2
+    assert [found.ledger_id for found in (await fsck(world.parts)).findings] == [used.ledger_id]
     [kept] = (await fsck(world.parts, repair=True)).findings
     assert kept.ledger_id == used.ledger_id and not await world.ledgers.exists(empty.ledger_id)
     report = await fsck(world.parts, repair=True, discard=True)
@@ -100,3 +100,21 @@ async def test_a_spilled_ledger_is_no_orphan(world):
     report = await fsck(world.parts, repair=True, discard=True)
 
     assert (report.deleted_orphans, report.ledgers, report.findings) == (0, 1, [])
+
+
+async def test_an_unfinished_snapshot_is_no_problem_unless_it_is_from_before_a_restore(world):
+    async def snapshot():
+        writer = await world.store.create(Quorums(), STATE_PROPERTIES)
+        await writer.add(b"cursors")
+        writer.abandon("killed")
+        return writer.ledger_id
+
+    older = await snapshot()
+    await Restorations(world.session).note_whole(1)
+    newer = await snapshot()
+
+    for repair in (False, True):
+        report = await fsck(world.parts, repair=repair)
+        assert [finding.ledger_id for finding in report.findings] == [older]
+        assert await world.ledgers.exists(older)
+        assert await world.ledgers.exists(newer) == bool(report.notes) == (not repair)

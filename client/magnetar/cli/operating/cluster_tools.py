@@ -72,8 +72,8 @@ def fsck(
         bool,
         typer.Option(
             "--repair",
-            help="Replace missing and damaged entries, and delete empty ledgers that belong to no"
-            " topic.",
+            help="Replace missing and damaged entries, and delete empty ledgers and unfinished"
+            " snapshots that belong to no topic.",
         ),
     ] = False,
     discard_orphans: Annotated[
