@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
-from typing import Final
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final, TypeVar
 
 from ledger.driver import ReadHandle
 from ledger.offload.layout import (
@@ -23,6 +24,7 @@ from magnetar.runtime.object_store import (
     ObjectStore,
     ObjectStoreError,
     SizedParts,
+    StoreThrottled,
     upload_part_bytes,
 )
 
@@ -32,6 +34,10 @@ READ_ENTRIES: Final = 4_096
 READ_BYTES: Final = 1 << 20
 PROGRESS_BYTES: Final = 1 << 20
 """An upload finishes if the store takes this much per timeout."""
+THROTTLED_ATTEMPTS: Final = 9
+"""A verification outlasts about three minutes of throttling, since its failure costs an upload."""
+
+_Result = TypeVar("_Result")
 
 Pace = Callable[[int], Awaitable[None]]
 """Called with the size of each part of a transfer. It may wait, to limit the rate."""
@@ -57,6 +63,13 @@ async def entries_of(ledger: ReadHandle, first: EntryId, end: int) -> AsyncItera
         entries = await ledger.read(first, min(READ_ENTRIES, end - first), READ_BYTES)
         yield [entry.body for entry in entries]
         first = EntryId(first + len(entries))
+
+
+async def _despite_throttling(read: Callable[[], Awaitable[_Result]]) -> _Result:
+    for _ in range(THROTTLED_ATTEMPTS - 1):
+        with suppress(StoreThrottled):
+            return await read()
+    return await read()
 
 
 class LedgerObject:
@@ -117,10 +130,10 @@ class LedgerObject:
 
     async def verify(self, size_bytes: int, pace: Pace = unpaced) -> ObjectIndex:
         """Check every byte of the object, and return its index."""
-        index = await self.read_index(size_bytes)
+        index = await _despite_throttling(partial(self.read_index, size_bytes))
         for info in index.blocks:
             await pace(info.size_bytes)
-            await self.read_block(info)
+            await _despite_throttling(partial(self.read_block, info))
         return index
 
     async def read_index(self, size_bytes: int) -> ObjectIndex:

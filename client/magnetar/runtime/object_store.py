@@ -22,6 +22,10 @@ class ObjectStoreError(StorageError):
     """A request to an object store failed. A put or a delete may still take effect, also later."""
 
 
+class StoreThrottled(ObjectStoreError):
+    """The store asks for fewer requests, although this one was repeated with pauses."""
+
+
 class ObjectNotFound(ObjectStoreError):
     """The object does not exist. The cause can also be a missing bucket or an unmounted folder."""
 

@@ -13,11 +13,11 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.object_store import (
@@ -26,17 +26,27 @@ from magnetar.runtime.object_store import (
     ObjectNotFound,
     ObjectStoreError,
     SizedParts,
+    StoreThrottled,
     check_key,
     upload_part_bytes,
 )
 from magnetar.runtime.s3_keys import KeySource, S3Keys
 
 if TYPE_CHECKING:
-    from obstore.store import ClientConfig, S3Config, S3Credential
+    from obstore import ObjectMeta
+    from obstore.store import ClientConfig, RetryConfig, S3Config, S3Credential
     from obstore.store import S3Store as Client
 
 RETRIES: Final = 3
 """How often obstore repeats a request after a lost connection or a 5xx status, within a second."""
+SLOW_RETRIES: Final = 12
+"""The same for a throttled request, a part of an upload, and a page of a long listing.
+
+obstore retries all errors alike. With these for every request, a store that is down would be
+reported late.
+"""
+SLOW_DELAY: Final = timedelta(seconds=1)
+"""A slow retry waits up to twice as long, so all fit into the default of `offload.timeout_s`."""
 REQUEST_TIMEOUT: Final = timedelta(days=1)
 """Callers have their own timeouts. obstore's default would fail a large part on a slow link."""
 ABORT_TIMEOUT_S: Final = 2.0
@@ -53,6 +63,10 @@ _CAUSE: Final = re.compile(r'(?:message: |error: |^\s*)"([^"\n]+)",$|error: (\w+
 _ATTEMPTS: Final = re.compile(r"Error performing \w+ (\w+://[^/\s]+).* - (?:HTTP error: )?")
 """obstore's durations are left out, so that callers can tell that an error has not changed."""
 _QUERY: Final = re.compile(r"\?\S+")
+_THROTTLED: Final = re.compile(r"429|503.*(Slow ?Down|request rate)")
+_WANTS_CHECKSUM: Final = re.compile(r"400.*(InvalidRequest|Content-?MD5|checksum)", re.I)
+
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +92,9 @@ class S3Store:
             raise InvalidArgument(f"{bucket.endpoint} needs access keys; only AWS has roles")
         self._bucket = bucket
         self._keys = bucket.keys() if bucket.keys else None
-        self._client = _client(bucket, self._keys)
+        self._clients = {(False, False): _client(bucket, self._keys, slow=False, checksums=False)}
+        self._checksums = False
+        """Object Lock needs checksums, and some stores refuse them, so a refusal decides."""
 
     @property
     def bucket(self) -> Bucket:
@@ -96,40 +112,70 @@ class S3Store:
             feed.ready.append(part)
             if (size_bytes := size_bytes + len(part)) > part_bytes:
                 return await self._put_in_parts(key, source, feed, part_bytes)
-        with self._request(f"write {key}") as client:
+
+        async def send(client: Client) -> None:
             await client.put_async(key, iter(feed.ready), use_multipart=False)
+
+        with suppress(_OtherChecksums):
+            return await self._send(f"write {key}", send, is_put=True)
+        await self._send(f"write {key}", send, is_put=True)
 
     async def get(self, key: str, offset: int, length: int) -> bytes:
         check_key(key)
-        with suppress(_PastTheEnd), self._request(f"read {key}") as client:
+
+        async def send(client: Client) -> bytes:
             # HTTP has no empty range.
             found = await client.get_range_async(key, start=offset, length=max(length, 1))
             return found.to_bytes()[:length]
+
+        with suppress(_PastTheEnd):
+            return await self._send(f"read {key}", send)
         return b""
 
     async def list(self, folder: str) -> AsyncIterator[ObjectInfo]:
         check_key(folder)
-        with self._request(f"list {folder}") as client:
-            pages = client.list(folder, chunk_size=LIST_PAGE)
-        while True:
-            with self._request(f"list {folder}"):
-                page = await anext(pages, None)
-            if page is None:
-                return
+        async for page in self._pages(folder):
             for found in page:
                 if found["path"] != folder:  # the empty object with which consoles show a folder
                     yield ObjectInfo(found["path"], found["size"])
 
     async def delete(self, key: str) -> None:
         check_key(key)
-        with suppress(ObjectNotFound), self._request(f"delete {key}") as client:
-            await client.delete_async(key)
+        with suppress(ObjectNotFound):
+            await self._send(f"delete {key}", lambda client: client.delete_async(key))
+
+    async def _pages(self, folder: str) -> AsyncIterator[Sequence[ObjectMeta]]:
+        """A listing cannot change its client, so a long one begins again with slow retries."""
+        action = f"list {folder}"
+        page: Sequence[ObjectMeta] | None = await self._send(
+            action, lambda client: anext(client.list(folder, chunk_size=LIST_PAGE), None)
+        )
+        if page is None or len(page) < LIST_PAGE:
+            yield page or ()
+            return
+        with self._request(action, slow=True) as client:
+            pages = client.list(folder, chunk_size=LIST_PAGE)
+        while page:
+            with self._request(action, slow=True):
+                page = await anext(pages, None)
+            yield page or ()
+
+    async def _send(
+        self, action: str, send: Callable[[Client], Awaitable[_Result]], *, is_put: bool = False
+    ) -> _Result:
+        """Send one request, and repeat it slowly if the store throttles it."""
+        checksums = self._checksums if is_put else None
+        with suppress(StoreThrottled), self._request(action, checksums=checksums) as client:
+            return await send(client)
+        with self._request(action, slow=True, checksums=checksums) as client:
+            return await send(client)
 
     async def _put_in_parts(
         self, key: str, source: AsyncIterator[bytes], feed: _Feed, part_bytes: int
     ) -> None:
         """Read `source` in the caller's task, so that its errors and timeouts stay unchanged."""
-        with self._request(f"write {key}") as client:
+        checksums = self._checksums
+        with self._request(f"write {key}", slow=True, checksums=checksums) as client:
             upload = asyncio.ensure_future(
                 client.put_async(key, feed, chunk_size=part_bytes, max_concurrency=PARTS_IN_FLIGHT)
             )
@@ -148,20 +194,31 @@ class S3Store:
                 if not upload.cancel() and not upload.cancelled():
                     upload.exception()
             raise
-        with self._request(f"write {key}"):
+        with self._request(f"write {key}", slow=True, checksums=checksums):
             upload.result()
 
     @contextmanager
-    def _request(self, action: str) -> Iterator[Client]:
-        """Yield a client with the current keys, and translate its errors."""
+    def _request(
+        self, action: str, *, slow: bool = False, checksums: bool | None = None
+    ) -> Iterator[Client]:
+        """Yield a client with the current keys, and translate its errors.
+
+        `checksums` is None unless the request is a put.
+        """
+        variant = slow, bool(checksums)
         failed = f"cannot {action} in {self.location}"
         try:
             if self._bucket.keys and (keys := self._bucket.keys()) != self._keys:
-                self._client, self._keys = _client(self._bucket, keys), keys
+                self._clients.clear()
+                self._keys = keys
+            if variant not in self._clients:
+                self._clients[variant] = _client(
+                    self._bucket, self._keys, slow=slow, checksums=bool(checksums)
+                )
         except InvalidArgument as error:
             raise ObjectStoreError(f"{failed}: {error}") from None
         try:
-            yield self._client
+            yield self._clients[variant]
         except Exception as error:
             reason = _reason(error)
             kind = ObjectStoreError
@@ -169,12 +226,25 @@ class S3Store:
                 kind = _PastTheEnd
             elif isinstance(error, FileNotFoundError) and "NoSuchBucket" not in reason:
                 kind = ObjectNotFound
+            elif _THROTTLED.match(reason):
+                kind = StoreThrottled
+            elif checksums is not None and _may_be_about_checksums(reason, were_sent=checksums):
+                kind = _OtherChecksums
+                self._checksums = not checksums
             # The cause is left out, because a response can repeat the session token.
             raise kind(f"{failed}: {reason}") from None
 
 
 class _PastTheEnd(ObjectStoreError):
     """A range begins at or after the end of the object."""
+
+
+class _OtherChecksums(ObjectStoreError):
+    """A put was refused, and the next one adds or omits the checksums."""
+
+
+def _may_be_about_checksums(reason: str, *, were_sent: bool) -> bool:
+    return reason.startswith(("400", "501")) if were_sent else bool(_WANTS_CHECKSUM.match(reason))
 
 
 class _Feed:
@@ -220,7 +290,7 @@ class _Feed:
         raise ObjectStoreError("the upload was interrupted")
 
 
-def _client(bucket: Bucket, keys: S3Keys | None) -> Client:
+def _client(bucket: Bucket, keys: S3Keys | None, *, slow: bool, checksums: bool) -> Client:
     try:
         from obstore.exceptions import BaseError
         from obstore.store import S3Store as Client
@@ -243,6 +313,11 @@ def _client(bucket: Bucket, keys: S3Keys | None) -> Client:
         config |= {"endpoint": bucket.endpoint, "aws_endpoint_url_s3": bucket.endpoint}
     if bucket.region:
         config["region"] = bucket.region
+    if checksums:
+        config["checksum_algorithm"] = "SHA256"
+    retries: RetryConfig = {"max_retries": SLOW_RETRIES if slow else RETRIES}
+    if slow:
+        retries["backoff"] = {"init_backoff": SLOW_DELAY, "max_backoff": 2 * SLOW_DELAY}
     options: ClientConfig = {
         "allow_http": bucket.endpoint.startswith("http://"),
         "timeout": REQUEST_TIMEOUT,
@@ -255,7 +330,7 @@ def _client(bucket: Bucket, keys: S3Keys | None) -> Client:
             prefix=bucket.prefix or None,
             config=config,
             client_options=options,
-            retry_config={"max_retries": RETRIES},
+            retry_config=retries,
             # Unlike keys in `config`, these are not mixed with AWS_SESSION_TOKEN.
             credential_provider=credential if keys else None,
         )

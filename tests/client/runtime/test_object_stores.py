@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import threading
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -166,6 +167,7 @@ async def test_a_missing_bucket_fails_every_request(s3):
 
 async def test_a_server_that_is_down_fails_every_request(no_aws_variables, monkeypatch):
     monkeypatch.setattr(s3_store, "RETRIES", 0)
+    monkeypatch.setattr(s3_store, "SLOW_RETRIES", 0)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         endpoint = f"http://127.0.0.1:{closed.getsockname()[1]}"
@@ -197,6 +199,49 @@ async def test_a_request_is_repeated_after_a_servers_error(s3):
     await put_bytes(store, "a", b"x")
 
     assert await store.get("a", 0, 1) == b"x"
+
+
+@pytest.mark.parametrize("status", ["503 Service Unavailable", "429 Too Many Requests"])
+async def test_each_kind_of_request_outlasts_throttling(s3, monkeypatch, status):
+    monkeypatch.setattr(s3_store, "RETRIES", 0)
+    monkeypatch.setattr(s3_store, "SLOW_DELAY", timedelta(milliseconds=1))
+    monkeypatch.setattr(s3_store, "PARTS_IN_FLIGHT", 1)
+    monkeypatch.setattr(s3_store, "LIST_PAGE", 1)
+    store = s3.store(s3.new_bucket())
+    refusal = status, "<Error><Code>SlowDown</Code></Error>"
+    responses = itertools.cycle([refusal, refusal, None])
+    s3.on_request = lambda _: next(responses)
+
+    await put_bytes(store, "a/small", b"x")
+    await store.put("a/large", blocks(6))
+    assert await store.get("a/small", 0, 1) == b"x"
+    await store.delete("a/small")
+    assert await listed(store, "a") == {"a/large": 6 * MIB}
+
+
+async def test_checksums_are_sent_only_while_the_bucket_asks_for_them(s3):
+    def has_checksum(request):
+        return "HTTP_X_AMZ_CHECKSUM_SHA256" in request
+
+    def object_lock(request):
+        if request["REQUEST_METHOD"] == "PUT" and not has_checksum(request):
+            return "400 Bad Request", "<Error><Code>InvalidRequest</Code></Error>"
+        return None
+
+    bucket = s3.new_bucket()
+    store = s3.store(bucket)
+    await put_bytes(store, "a/plain", b"x")
+    assert not any(map(has_checksum, s3.requests))
+
+    s3.on_request = object_lock
+    await put_bytes(s3.store(bucket), "a/small", b"x")
+    with pytest.raises(ObjectStoreError, match="InvalidRequest"):
+        await store.put("a/large", blocks(6))  # its parts cannot be read twice
+    await store.put("a/large", blocks(6))
+
+    s3.on_request = lambda request: ("400 Bad Request", "") if has_checksum(request) else None
+    await put_bytes(store, "a/plain", b"xy")
+    assert await listed(store, "a") == {"a/plain": 2, "a/small": 1, "a/large": 6 * MIB}
 
 
 @pytest.mark.extended
