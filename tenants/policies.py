@@ -318,7 +318,7 @@ class TopicPolicies:
     )
     offload_threshold_ms: int = _setting(
         UNLIMITED,
-        "A closed ledger is offloaded to the object store when its newest message is this many"
+        "A ledger is offloaded to the object store when its newest message is this many"
         " milliseconds old. -1 means no such rule.",
         minimum=UNLIMITED,
         maximum=INT64_MAX,

@@ -9,6 +9,7 @@
 - ``failures``: a store's errors, with and without the details that only operators get
 - ``generations``: which objects a restored cluster may delete
 - ``search``: finds a ledger's object without a topic's record
+- ``missing``: the objects that topics name, and that the sweeps do not find
 - ``survey``: compares the objects with the topics
 - ``cleaner``: deletes the objects that no topic needs
 - ``limits``: settings

@@ -2,7 +2,8 @@
 
 A broker deletes a ledger's objects soon after it has removed the ledger from its topic. It keeps
 that list only in memory, so a store that is down blocks neither retention nor a topic's deletion.
-A periodic sweep finds what a crash, a failed upload or a former owner has left.
+A periodic sweep finds what a crash, a failed upload or a former owner has left. It also notices
+missing objects (O9).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Final
 
 from ledger.offload.failures import Failure
 from ledger.offload.generations import Generations
+from ledger.offload.missing import MissingObjects
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.survey import Survey, survey
 from ledger.offload.transfer import within
@@ -52,6 +54,7 @@ class ObjectCleaner:
         self._has_work = asyncio.Event()
         self.failure: Failure | None = None
         """Why the pending deletions fail."""
+        self.missing = MissingObjects(clock, store.limits.missing_object_s)
         self._unclaimed = UnclaimedLedgers(metadata)
         self._connection = 0
         self._compared_in = -1
@@ -167,6 +170,9 @@ class ObjectCleaner:
             except MagnetarError as error:
                 self._store.counters.delete_errors += 1
                 _log.warning("the search for unneeded objects was postponed: %s", error)
+            if not is_chosen():
+                self.missing.update(())
+            is_done = is_done and self.missing.is_empty
             await self._clock.sleep(interval_s if is_done else interval_s * FIRST_SWEEP_SHARE)
 
     async def sweep(self) -> bool:
@@ -174,6 +180,7 @@ class ObjectCleaner:
         if not await self._store.check_marker():
             return True
         found = await survey(self._store, self._metadata)
+        self.missing.update(found.missing)
         await self._report(found)
         for ledger_id in found.adopting:
             await self._unclaimed.reopen(ledger_id, self._clock.wall_ms() - ADOPTION_TIMEOUT_MS)

@@ -48,5 +48,5 @@ class OffloadLimits:
         3_600.0,
         1.0,
         30 * 86_400.0,
-        "Time between two searches for objects that no topic needs, which a crash can leave.",
+        "Time between two searches for objects that are missing, or that no topic needs.",
     )

@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from ledger.offload.generations import Generations
-from ledger.offload.store import OffloadStore, Upload
+from ledger.offload.missing import MissingObject
+from ledger.offload.store import MAX_MISSING, OffloadStore, Upload
 from magnetar.ids import LedgerId
 from metadata.offloads import ObjectStoreRepository
 from metadata.store import MetadataStore
@@ -28,6 +29,8 @@ class Survey:
     """The ledgers whose adoption has begun, and that no topic lists yet."""
     maybe_moved: list[tuple[str, LedgerInfo]] = field(default_factory=list)
     """The ledgers that a topic places on bookies, but that have an object of another generation."""
+    missing: list[MissingObject] = field(default_factory=list)
+    """Up to `MAX_MISSING` objects that topics name and the listing lacks. Some may be newer."""
     objects: Counter[str] = field(default_factory=Counter)
     """The number of objects in each generation."""
     size_bytes: Counter[str] = field(default_factory=Counter)
@@ -37,9 +40,9 @@ class Survey:
 async def survey(
     store: OffloadStore,
     metadata: MetadataStore,
-    wanted: Callable[[Upload], bool] = lambda _upload: True,
+    wanted: Callable[[Upload], bool] | None = None,
 ) -> Survey:
-    """Classify the wanted objects. Raises ObjectStoreError, MetadataError or InvalidFrame.
+    """Classify all or the wanted objects. Raises ObjectStoreError, MetadataError or InvalidFrame.
 
     The order keeps a concurrent upload or adoption safe: the objects are listed first, then the
     claims are read, and then the topics. All uploads of a ledger that has no verified object yet
@@ -48,12 +51,13 @@ async def survey(
     has_marker = await store.check_marker()
     uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
     async for upload in store.list():
-        if wanted(upload):
+        if wanted is None or wanted(upload):
             uploads[upload.ledger_id].append(upload)
     if uploads and has_marker:
         await ObjectStoreRepository(metadata).sync()
     found = Survey(generations := await Generations.read(metadata))
-    if not uploads:
+    seeks_missing = has_marker and wanted is None
+    if not (uploads or seeks_missing):
         return found
     markers = uploads.pop(NO_LEDGER_ID, [])
     for of_ledger in uploads.values():
@@ -65,6 +69,11 @@ async def survey(
         for info in () if topic.deleting else topic.ledgers:
             of_ledger = uploads.pop(info.ledger_id, [])
             found.unneeded += _superseded(info, of_ledger, generations.own)
+            if seeks_missing and info.offload and len(found.missing) < MAX_MISSING:
+                sizes = {upload.name: upload.size_bytes for upload in of_ledger}
+                if sizes.get(info.offload.name) != info.offload.size_bytes:
+                    key = (await store.object(info.ledger_id, info.offload.name)).key
+                    found.missing.append(MissingObject(topic.name, key, info.on_bookies))
             if info.on_bookies and any(one.generation != generations.own for one in of_ledger):
                 found.maybe_moved.append((topic.name, info))
     for ledger_id, of_ledger in uploads.items():

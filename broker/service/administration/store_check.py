@@ -36,7 +36,11 @@ async def store_findings(broker: Broker, metadata: MetadataStore) -> list[Findin
     except (TimeoutError, MetadataError) as error:
         reason = str(error) or f"no response within {STORE_TIMEOUT_S:g} s"
         return [not_checked(f"the objects of broker {name}", reason, NOTE)] if offloading else []
-    if (failure := offloading.cleaner.failure) is None:
-        return []
-    pending = offloading.cleaner.pending
-    return [offload_rules.deletions_failing(name, pending, failure.text(shows_store))]
+    cleaner = offloading.cleaner
+    findings = []
+    if shows_store and cleaner.missing.confirmed:
+        findings.append(offload_rules.objects_missing(cleaner.missing.confirmed))
+    if cleaner.failure is not None:
+        reason = cleaner.failure.text(shows_store)
+        findings.append(offload_rules.deletions_failing(name, cleaner.pending, reason))
+    return findings

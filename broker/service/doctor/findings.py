@@ -42,6 +42,7 @@ class Code(StrEnum):
     LEDGERS_UNREADABLE = auto()
     OBJECT_STORE_MISSING = auto()
     OBJECT_STORE_UNAVAILABLE = auto()
+    OBJECTS_MISSING = auto()
     OFFLOAD_UNREADABLE = auto()
     STORAGE_BLOCKED = auto()
     TOPIC_UNAVAILABLE = auto()

@@ -8,6 +8,7 @@ from typing import Final
 from broker.service.doctor.findings import CRITICAL, WARNING, Code, counted, magnetar, short_name
 from broker.topic.retention.offloader import NO_STORE
 from ledger.offload.failures import OFFLOADED_LEDGER
+from ledger.offload.missing import MissingObject
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
 
@@ -90,6 +91,25 @@ def store_unavailable(broker: str, error: str) -> Finding:
         "it offloads nothing, and consumers of offloaded messages wait; publishing continues",
         "repair the store, or correct the broker's --object-store options and credentials",
         magnetar("doctor"),
+    )
+
+
+def objects_missing(missing: Sequence[MissingObject]) -> Finding:
+    """The finding names a topic and a key, so it is only for those who may see the store."""
+    lost = [item for item in missing if not item.on_bookies]
+    example = (lost or missing)[0]
+    topics = counted(len({item.topic for item in missing}), "topic")
+    return Finding(
+        CRITICAL if lost else WARNING,
+        Code.OBJECTS_MISSING,
+        f"the object store has lost or changed {counted(len(missing), 'object')} of {topics}, such"
+        f" as {example.key} of {short_name(example.topic)}",
+        f"the messages of {counted(len(lost), 'ledger')} cannot be read"
+        if lost
+        else "only the bookies have their messages",
+        "remove any lifecycle rule that expires objects; then put the objects back, or restore"
+        " their topics from a backup",
+        magnetar("admin topics why-space", short_name(example.topic)),
     )
 
 

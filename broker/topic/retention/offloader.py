@@ -24,6 +24,8 @@ from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import UNLIMITED, TopicPolicies
 
 RETRY_MIN_S: Final = 1.0
+MIN_IDLE_MS: Final = 1_000
+"""A topic with more recent messages keeps its open ledger, however low its threshold is."""
 NO_STORE: Final = "this broker has no object store; start all brokers with --object-store"
 
 _log = logging.getLogger(__name__)
@@ -149,6 +151,15 @@ class Offloader:
     def follows_policy(self) -> bool:
         """Whether closed ledgers are offloaded without a request."""
         return self._host.policies.offloads and not self.unavailable
+
+    def is_open_ledger_due(self, now_ms: int) -> bool:
+        """Return whether the newest message is old enough to close its ledger for an upload."""
+        policies = self._host.policies
+        threshold_ms = policies.offload_threshold_ms
+        if threshold_ms == 0 and policies.offload_deletion_lag_ms != 0:
+            return False  # this asks for a copy of each closed ledger, and sets no deadline
+        idle_ms = now_ms - self._host.log.append_time_ms
+        return threshold_ms > UNLIMITED and idle_ms >= max(threshold_ms, MIN_IDLE_MS)
 
     async def request(self, below: LedgerId | None = None, keep_bytes: int = 0) -> None:
         """Durably note that the ledgers with lower ids are to be offloaded, and start the work.

@@ -146,7 +146,9 @@ class Retention:
         if info is None:
             return False
         policies, now_ms = self._host.policies, self._clock.wall_ms()
-        if self._host.offloader.follows_policy and self._is_old(info, now_ms):
+        if self._host.offloader.follows_policy and (
+            self._is_old(info, now_ms) or self._host.offloader.is_open_ledger_due(now_ms)
+        ):
             return True
         consumed_bytes = self._log.index.bytes_consumed(info, consumed)
         if consumed >= self._log.end_ordinal:

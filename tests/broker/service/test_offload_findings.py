@@ -106,3 +106,26 @@ def test_a_group_that_waits_for_the_store_is_not_called_slow() -> None:
 
     assert codes(OffloadStats()) == {"group_lags", "consumers_slow"}
     assert codes(OffloadStats(read_error="it is down")) == {"offload_unreadable"}
+
+
+async def test_the_second_sweep_that_misses_an_object_reports_it_to_superusers(tmp_path) -> None:
+    async with tiers(tmp_path) as world:
+        await world.fill()
+        await world.set(offload_threshold_bytes=0, offload_deletion_lag_ms=0)
+        assert await world.where() == ["store", "store", "bookies"]
+        cleaner = world.node.broker.parts.offloading.cleaner
+        stored = world.objects.objects
+        lost = {key: stored.pop(key) for key in world.objects.ledgers}
+
+        await cleaner.sweep()
+        assert not await findings(world.root)
+        await cleaner.sweep()
+        assert "2 objects of 1 topic" in (await findings(world.root))["objects_missing"]
+        assert not await findings(world.boss)
+
+        stored |= lost | {min(lost): b"cut short"}
+        await cleaner.sweep()
+        assert min(lost) in (await findings(world.root))["objects_missing"]
+        stored |= lost
+        await cleaner.sweep()
+        assert not await findings(world.root)

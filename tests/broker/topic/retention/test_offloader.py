@@ -293,3 +293,17 @@ async def test_a_restored_cluster_deletes_no_older_object(made):
     cleaner = node.broker.parts.offloading.cleaner
     assert await cleaner.delete_pending() and await cleaner.sweep()
     assert (tiers(topic), len(store.ledgers)) == ([], 3)
+
+
+@pytest.mark.parametrize(
+    ("threshold_ms", "lag_ms", "tier"),
+    [(HOUR_MS, 0, "store"), (2 * HOUR_MS, 0, "bookies"), (0, 0, "store"), (0, -1, "bookies")],
+)
+async def test_a_quiet_topic_closes_its_ledger_at_the_threshold(made, threshold_ms, lag_ms, tier):
+    policies = TopicPolicies(offload_threshold_ms=threshold_ms, offload_deletion_lag_ms=lag_ms)
+    node = await with_store(made, policies)
+    await Subscriber.open(node)
+    await (await Publisher.open(node)).publish(b"the last message")
+    node.clock.wall_offset_ms += HOUR_MS
+
+    assert tiers(await offloaded(await node.topic())) == [tier]
