@@ -5,6 +5,7 @@
 - ``cut``: pauses all brokers briefly, to find the metadata and the ledgers' ends at one moment
 - ``manifest``: the formats that describe a backup, without I/O
 - ``repository``: the backups in an object store: reads, lists, verifies and deletes them
+- ``rechecks``: which stored segments are read again before they are reused
 - ``copier``: copies the ledgers of a cut, except for what the store already has
 - ``runner``: runs a broker's backup, and stores its progress
 - ``restore_checks``: whether a backup is whole, and a cluster is empty and large enough

@@ -10,7 +10,8 @@ from random import Random
 from typing import Final
 
 from ledger.backup.cut import Cut
-from ledger.backup.manifest import BackedUpLedger, Segment, Summary
+from ledger.backup.manifest import BackedUpLedger, Segment
+from ledger.backup.rechecks import Rechecks
 from ledger.backup.repository import BackupRepository
 from ledger.driver import LedgerStore
 from ledger.offload.layout import ObjectBuilder, ObjectDamaged
@@ -21,7 +22,6 @@ from ledger.reader import LOST
 from magnetar.errors import (
     EntryDamaged,
     EntryUnknown,
-    InvalidFrame,
     LedgerNotFound,
     NotSupported,
 )
@@ -67,6 +67,7 @@ class Copier:
         random: Random,
         block_bytes: int,
         pace: Pace,
+        rechecks: Rechecks,
     ) -> None:
         self._repository = repository
         self._series = series
@@ -76,17 +77,8 @@ class Copier:
         self._random = random
         self._block_bytes = block_bytes
         self._pace = pace
-        self._stored: dict[LedgerId, set[Segment]] = {}
-        self._verified: dict[LedgerId, tuple[Segment, ...]] = {}
+        self._rechecks = rechecks
         self.uploaded_bytes = 0
-
-    async def build_on(self, previous: Summary | None) -> None:
-        """Reuse what the store has. Segments that `previous` lacks are verified first."""
-        self._stored = await self._repository.segments(self._series)
-        if previous is not None:
-            with suppress(InvalidFrame, ObjectDamaged, ObjectNotFound):
-                manifest = await self._repository.read_manifest(previous)
-                self._verified = {one.ledger_id: one.segments for one in manifest.ledgers}
 
     async def copy(self, wanted: Wanted) -> BackedUpLedger:
         """Make the store have the ledger up to the cut. Raises one of `LOST` if it is lost."""
@@ -166,29 +158,14 @@ class Copier:
 
     async def _reusable(self, ledger: BackedUpLedger) -> list[Segment]:
         """Return the stored segments that follow each other from entry 0, longest first."""
-        verified = self._verified.get(ledger.ledger_id, ())
-        stored = self._stored.get(ledger.ledger_id, set())
         found: list[Segment] = []
-        # If the previous backup is a full one, its segments replace those of earlier backups.
-        for one in sorted(
-            stored,
-            key=lambda one: (one.first_entry, one not in verified, -len(one.entries), one.name),
-        ):
-            follows = one.first_entry == (found[-1].entries.stop if found else 0)
+        for segment in self._rechecks.candidates(ledger.ledger_id):
+            follows = segment.first_entry == (found[-1].entries.stop if found else 0)
             if (
                 follows
-                and 0 < one.entries.stop <= ledger.entries
-                and (one in verified or await self._is_whole(ledger, one))
+                and 0 < segment.entries.stop <= ledger.entries
+                and await self._rechecks.is_reusable(ledger.ledger_id, segment)
             ):
-                found.append(one)
+                found.append(segment)
         is_complete = bool(found) and found[-1].entries.stop == ledger.entries
         return found if is_complete or len(found) < MAX_SEGMENTS else []
-
-    async def _is_whole(self, ledger: BackedUpLedger, segment: Segment) -> bool:
-        try:
-            await self._repository.verify_segment(
-                self._series, ledger.ledger_id, segment, self._pace
-            )
-        except (ObjectDamaged, ObjectNotFound):
-            return False
-        return True

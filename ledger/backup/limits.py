@@ -22,6 +22,13 @@ class BackupLimits:
         section="Backups",
     )
     uploads: int = setting(4, 1, 64, "Maximum number of ledgers that a backup copies at a time.")
+    recheck_period: int = setting(
+        30,
+        0,
+        100_000,
+        "Number of backups within which each reused object is read and checked again. With 1, each"
+        " backup checks all of them, and 0 turns these checks off.",
+    )
     max_pause_s: float = setting(
         2.0,
         0.1,

@@ -22,6 +22,7 @@ from metadata.records import RecordReader, encode_record
 
 _GZIP: Final = 31
 _ANY_BYTES: Final = "surrogateescape"
+DAMAGE_SUFFIX: Final = ".damaged"
 PART_BYTES: Final = 256 << 10
 
 
@@ -42,6 +43,11 @@ class Segment(NamedTuple):
     @property
     def first_entry(self) -> EntryId:
         return EntryId(self.entries.start)
+
+    @property
+    def damage_mark(self) -> Segment:
+        """The empty object beside this one, which says that a verification has found damage."""
+        return Segment(self.name + DAMAGE_SUFFIX, 0)
 
 
 @dataclass(frozen=True, slots=True)

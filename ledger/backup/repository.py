@@ -3,6 +3,7 @@
     backups/SERIES/summaries/BACKUP_ID
     backups/SERIES/manifests/BACKUP_ID
     backups/SERIES/ledgers/LEDGER/FIRST-END-RANDOM
+    backups/SERIES/ledgers/LEDGER/FIRST-END-RANDOM.damaged
 
 The backups of one series share their segments. A series is named after the cluster's id and its
 last restore, so a restored copy of a cluster changes no backup of the original (B4).
@@ -18,6 +19,7 @@ from itertools import count
 from typing import Final
 
 from ledger.backup.manifest import (
+    DAMAGE_SUFFIX,
     Manifest,
     ManifestDecoder,
     Segment,
@@ -136,6 +138,16 @@ class BackupRepository:
         if not index.matches(ledger_id, segment.entries):
             raise ObjectDamaged(f"segment {segment.name} of ledger {ledger_id} has other entries")
 
+    async def mark_damaged(self, series: str, ledger_id: LedgerId, segment: Segment) -> None:
+        """Keep later backups from reusing a segment unchecked (B6)."""
+        key = self.segment(series, ledger_id, segment.damage_mark.name).key
+        async with within(self._timeout_s, self.objects):
+            await put_bytes(self.objects, key, b"")
+
+    async def has_series(self, series: str) -> bool:
+        """Return whether the store has a manifest of the series, even without its summary."""
+        return bool([found async for found in self._list(f"{FOLDER}/{series}/manifests")])
+
     async def delete_except(
         self,
         series: str,
@@ -158,7 +170,9 @@ class BackupRepository:
                     self.segment(series, ledger.ledger_id, s.name).key for s in ledger.segments
                 }
         others = [
-            one.key async for one in self._list(f"{FOLDER}/{series}") if one.key not in needed
+            one.key
+            async for one in self._list(f"{FOLDER}/{series}")
+            if one.key.removesuffix(DAMAGE_SUFFIX) not in needed
         ]
         summaries = [key for key in others if _is_summary(key)]
         for key in sorted({*summaries} - {_key(series, "summaries", x.backup_id) for x in listed}):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -17,6 +17,7 @@ from ledger.backup.cut import Cut, Cutter, SendCut, TooManyPauses
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import topics_in
+from ledger.backup.rechecks import Rechecks
 from ledger.backup.repository import BackupRepository
 from ledger.driver import LedgerStore
 from ledger.offload.limits import OffloadLimits
@@ -29,6 +30,7 @@ from magnetar.errors import (
     ConnectionLoss,
     EntryDamaged,
     EntryNotFound,
+    EntryUnknown,
     InvalidArgument,
     LedgerNotFound,
     MagnetarError,
@@ -260,6 +262,8 @@ class _Job:
         """Store everything but the summary."""
         repository, series = self._repository, self._series
         earlier = await repository.list(series)  # not retried, so that a wrong set-up fails at once
+        if not (earlier.backups or self._full):
+            await self._require_same_store()
         cut = await self._cut()
         wanted: list[Wanted] = []
         topics = 0
@@ -275,7 +279,7 @@ class _Job:
             ledgers=len(wanted),
         )
         previous = earlier.backups[-1] if earlier.backups else None
-        manifest = Manifest(cut.nodes, await self._copy_all(cut, wanted, previous))
+        manifest = Manifest(cut.nodes, await self._copy_all(cut, wanted, earlier.backups))
         size_bytes, checksum = await self._retried(
             partial(repository.write_manifest, series, self._id, manifest)
         )
@@ -297,6 +301,22 @@ class _Job:
         )
         return manifest, summary
 
+    async def _require_same_store(self) -> None:
+        """Raise ObjectStoreError if the series has vanished, as it does with a missing mount."""
+        repository = self._repository
+        last = (await self._retried(self._records.read)).complete
+        if last is None or last.location != repository.objects.location:
+            return
+        restorations = await self._retried(Restorations(self._context.metadata).read)
+        if restorations.last_noticed_ms >= last.started_ms:
+            return  # a restore has begun a new series
+        if not await repository.has_series(self._series):
+            raise ObjectStoreError(
+                f"the previous backup, {last.backup_id}, is missing from {last.location}, and so"
+                " are all older ones; mount the store on every broker, or run"
+                " `magnetar backup --full` if they were removed on purpose"
+            )
+
     async def _cut(self) -> Cut:
         context = self._context
         cutter = Cutter(
@@ -314,9 +334,11 @@ class _Job:
             await cutter.end()
 
     async def _copy_all(
-        self, cut: Cut, wanted: list[Wanted], previous: Summary | None
+        self, cut: Cut, wanted: list[Wanted], earlier: Sequence[Summary]
     ) -> tuple[BackedUpLedger, ...]:
         context = self._context
+        pace = Throttle(context.clock, context.limits.rate_bytes).spend
+        rechecks = Rechecks(self._repository, self._series, pace)
         self._copier = copier = Copier(
             self._repository,
             self._series,
@@ -325,10 +347,19 @@ class _Job:
             context.offload,
             context.random,
             context.transfers.block_bytes,
-            Throttle(context.clock, context.limits.rate_bytes).spend,
+            pace,
+            rechecks,
         )
         if not self._full:
-            await self._retried(partial(copier.build_on, previous))
+            await self._retried(
+                partial(
+                    rechecks.prepare,
+                    earlier,
+                    keep=self._keep,
+                    period=context.limits.recheck_period,
+                    at_once=context.limits.uploads,
+                )
+            )
         copied: list[BackedUpLedger] = []
 
         async def copy_twice(one: Wanted) -> BackedUpLedger:
@@ -347,6 +378,11 @@ class _Job:
             except EntryDamaged as error:  # only now, because wrong bytes can be transient (O4)
                 ledger = BackedUpLedger(one.ledger_id, one.topic, lost=str(error))
                 self._retrying = ""
+            except EntryUnknown as error:
+                raise EntryUnknown(
+                    f"cannot copy {one.topic}: {error}; bring its bookies or its store back, or"
+                    " delete the topic"
+                ) from error
             copied.append(ledger)
             self._change(
                 copied_ledgers=len(copied),

@@ -39,6 +39,7 @@ class Verification:
         self._repository = repository
         self._summary = summary
         self._flaws: list[Flaw] = []
+        self._wrong: list[tuple[LedgerId, Segment]] = []
         self.read_bytes = 0
         self.damaged: dict[LedgerId, str] = {}
 
@@ -57,6 +58,15 @@ class Verification:
         if self._flaws and summary not in (await repository.list(summary.series)).backups:
             raise ResourceNotFound(f"backup {summary.backup_id} was deleted during the check")
         return sorted(self._flaws)
+
+    async def mark_damage(self) -> bool:
+        """Tell later backups what `run` has found. Return False if the store refuses that."""
+        try:
+            for ledger_id, segment in self._wrong:
+                await self._repository.mark_damaged(self._summary.series, ledger_id, segment)
+        except ObjectStoreError:
+            return False
+        return True
 
     def _check_topics(self, manifest: Manifest) -> None:
         listed = {one.ledger_id: one for one in manifest.ledgers}
@@ -85,6 +95,7 @@ class Verification:
                     await self._read(ledger, segment)
                 except (ObjectDamaged, ObjectNotFound) as error:
                     self._note_damage(ledger, str(error))
+                    self._wrong.append((ledger.ledger_id, segment))
 
         await for_each(check, manifest.ledgers, AT_ONCE)
 

@@ -2205,7 +2205,7 @@ CATALOG: tuple[Mutant, ...] = (
     _with_store(
         "backup_reuses_damaged_segment",
         "B3: what a failed backup has uploaded is reused without a check",
-        ("ledger/backup/copier.py", "await self._is_whole(ledger, one)", "True"),
+        ("ledger/backup/rechecks.py", "await self._is_whole(ledger_id, segment)", "True"),
         workload="compaction",
     ),
     _with_store(

@@ -123,9 +123,10 @@ def test_list_and_verify_read_the_store_without_a_cluster(site):
     for damaged in (flipped(whole, len(whole) // 2), whole + b"x"):
         segment.write_bytes(damaged)
         checked = offline("verify", site.folder)
-        assert checked.exit_code == 1 and "magnetar backup --full" in checked.stderr
+        assert checked.exit_code == 1 and "copies the damaged objects again" in checked.stderr
         assert segment.name in checked.stdout and "orders" in checked.stdout
-    assert site.run("--full").exit_code == site.run().exit_code == 0
+    segment.write_bytes(flipped(whole, len(whole) // 2))
+    assert site.run().exit_code == 0
     assert json.loads(offline("verify", site.folder, "--json").stdout)["problems"] == []
     assert offline("verify", site.folder, backup_id).exit_code == 1
 

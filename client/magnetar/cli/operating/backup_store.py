@@ -105,7 +105,8 @@ def verify(
 ) -> None:
     """Read and check every byte of a backup. It needs no cluster.
 
-    The exit status is 1 if the backup is damaged or lacks ledgers.
+    The exit status is 1 if the backup is damaged or lacks ledgers. If the store is writable, the
+    command marks damaged objects, so that the next backup copies them again.
 
     \b
     magnetar backup verify /mnt/backups
@@ -113,7 +114,7 @@ def verify(
     load_server_packages()
     import asyncio
 
-    summary, flaws = asyncio.run(_verified(context))
+    summary, flaws, is_marked = asyncio.run(_verified(context))
     if output.structured:
         names = ("backup_id", "series", "moment_ms", "ledgers", "size_bytes")
         dump(output, {name: getattr(summary, name) for name in names} | {"problems": flaws})
@@ -125,17 +126,21 @@ def verify(
     for one in () if output.structured else flaws:
         line(f"{one.topic}: {one.problem}" if one.topic else one.problem)
     if flaws:
-        remedy = (
-            f"an older one may have them; see `magnetar backup list {shlex.quote(store)}`"
-            if all(one.is_lost for one in flaws)
-            else "run `magnetar backup --full`, since other backups reuse the damaged objects"
-        )
+        if all(flaw.is_lost for flaw in flaws):
+            remedy = f"an older one may have them; see `magnetar backup list {shlex.quote(store)}`"
+        elif is_marked:
+            remedy = "run `magnetar backup`, which copies the damaged objects again"
+        else:
+            remedy = (
+                "run `magnetar backup --full`, since this command cannot write to the store to mark"
+                " the damaged objects"
+            )
         problems = counted(len(flaws), "problem")
         typer.echo(f"magnetar: backup {summary.backup_id} has {problems}; {remedy}", err=True)
         raise typer.Exit(1)
 
 
-async def _verified(context: typer.Context) -> tuple[Summary, list[Flaw]]:
+async def _verified(context: typer.Context) -> tuple[Summary, list[Flaw], bool]:
     import asyncio
 
     from ledger.backup.verification import Verification
@@ -156,4 +161,4 @@ async def _verified(context: typer.Context) -> tuple[Summary, list[Flaw]]:
     finally:
         running.cancel()
         await asyncio.wait([running])
-    return summary, running.result()
+    return summary, running.result(), await verification.mark_damage()
