@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Sequence
+from typing import Final
 
 from ledger.backup.manifest import Segment, Summary
 from ledger.backup.repository import KEYS_PER_TURN, BackupRepository
@@ -13,7 +15,9 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.object_store import ObjectNotFound
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
+
+READ_ATTEMPTS: Final = 3
 
 _log = logging.getLogger(__name__)
 
@@ -26,6 +30,8 @@ class Rechecks:
         self._series = series
         self._pace = pace
         self._results: dict[tuple[LedgerId, Segment], bool] = {}
+        self._has_damage = False
+        self._failures: Counter[tuple[LedgerId, Segment]] = Counter()
         self._trusted: set[tuple[LedgerId, Segment]] = set()
         self._previous: set[tuple[LedgerId, Segment]] = set()
         self._stored: dict[LedgerId, set[Segment]] = {}
@@ -78,10 +84,11 @@ class Rechecks:
             shared = shared & (await self._segments_of(summary) or set())
 
         async def check(item: tuple[LedgerId, Segment]) -> None:
-            await self._is_whole(*item)
+            if not self._has_damage:
+                await self._is_whole(*item)
 
         await for_each(check, sorted(needed - shared), at_once)
-        return all(self._results.values())
+        return not self._has_damage
 
     async def _segments_of(self, summary: Summary) -> set[tuple[LedgerId, Segment]] | None:
         try:
@@ -97,10 +104,24 @@ class Rechecks:
     async def _is_whole(self, ledger_id: LedgerId, segment: Segment) -> bool:
         if (ledger_id, segment) not in self._results:
             try:
-                await self._repository.verify_segment(self._series, ledger_id, segment, self._pace)
+                await self._verify(ledger_id, segment)
             except (ObjectDamaged, ObjectNotFound) as error:
                 _log.warning("an earlier backup has a damaged object: %s", error)
                 self._results[ledger_id, segment] = False
+                self._has_damage = True
             else:
                 self._results[ledger_id, segment] = True
         return self._results[ledger_id, segment]
+
+    async def _verify(self, ledger_id: LedgerId, segment: Segment) -> None:
+        """A segment that a working store cannot return, as from a bad sector, counts as damaged."""
+        try:
+            await self._repository.verify_segment(self._series, ledger_id, segment, self._pace)
+        except (ObjectDamaged, ObjectNotFound, StoreThrottled):
+            raise
+        except ObjectStoreError as error:
+            await self._repository.has_series(self._series)  # it fails during an outage
+            self._failures[ledger_id, segment] += 1
+            if self._failures[ledger_id, segment] < READ_ATTEMPTS:
+                raise
+            raise ObjectDamaged(str(error)) from error

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from ledger.backup.verification import Verification
-from magnetar.runtime.object_store import StoreThrottled
+from magnetar.runtime.object_store import ObjectStoreError, StoreThrottled
 from metadata.backups import BackupState
 from tenants.policies import TopicPolicies
 from tests.broker.backing_up import backed_up, broker
@@ -94,6 +94,20 @@ async def test_reused_segments_are_checked_in_turn(made):
         await backed_up(node)
     results = await intact(node)
     assert results[-1] and not results[1]
+
+
+async def test_a_segment_that_cannot_be_read_is_copied_again(made):
+    node = await broker(made, recheck_period=1)
+    [unreadable] = await series_of(node, made.object_store, 1)
+
+    def bad_sector(key, data):
+        if key == unreadable:
+            raise ObjectStoreError("input/output error")
+        return data
+
+    made.object_store.on_get = bad_sector
+    assert (await backed_up(node, keep=1)).deleted_backups == 1
+    assert await intact(node) == [True]
 
 
 async def test_a_store_that_has_become_empty_takes_only_a_full_backup(made):
