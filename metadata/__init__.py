@@ -60,6 +60,7 @@ Upgrades, backups and security:
 - `restorations`: records each time that the metadata was restored from a backup
 - `gaps`: the offsets that a topic has skipped after such restores
 - `unclaimed_ledgers`: tracks ledgers whose records were lost in such a restore
+- `original`: what a restored cluster knows about the cluster that made the backup
 - `credentials`: logins for the metadata store
 - `key_rotation`: replaces the cluster's secret key without downtime
 

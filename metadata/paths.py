@@ -32,6 +32,9 @@
     /spilled/INCARNATION/LEDGER                 a ledger with messages of a queue in memory
     /ledgers/next                               the next free ledger id
     /ledgers/restored                           when the metadata was restored from a backup
+    /ledgers/original                           the backup that `magnetar restore` has restored
+    /ledgers/original/restored/PAGE             how much that backup has of each log ledger
+    /ledgers/original/decided/BB/LEDGER         an adopted or dropped ledger of the original
     /ledgers/unclaimed/LEDGER                   a ledger whose record was lost in that restore
     /ledgers/deferred/BB/LEDGER                 a ledger whose deletion waits for a backup
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
@@ -86,6 +89,7 @@ SCHEDULED: Final = "/scheduled"
 SPILLED: Final = "/spilled"
 NEXT_LEDGER: Final = "/ledgers/next"
 RESTORATIONS: Final = "/ledgers/restored"
+ORIGINAL: Final = "/ledgers/original"
 UNCLAIMED_LEDGERS: Final = "/ledgers/unclaimed"
 DEFERRED_LEDGERS: Final = "/ledgers/deferred"
 LEDGERS: Final = "/ledgers/by-id"

@@ -16,6 +16,7 @@ from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
 from ledger.offload.cleaner import FIRST_SWEEP_SHARE
 from ledger.offload.generations import FIRST
+from ledger.offload.original import OriginalObjects, survey_original
 from ledger.offload.store import OffloadStore
 from ledger.offload.survey import Survey, survey
 from magnetar.errors import EntryUnknown, MagnetarError
@@ -41,6 +42,7 @@ class RestoredObjects:
         self._due_s = 0.0
         self.latest: Survey | None = None
         """The last survey, or None if the cluster was not restored."""
+        self.original = OriginalObjects()
 
     async def run(self) -> None:
         """Check periodically, until cancelled."""
@@ -66,7 +68,13 @@ class RestoredObjects:
         found.unneeded.clear()  # only the sweep needs this long list
         if not all([await self._settle(*one) for one in found.maybe_moved]):
             return False
-        is_open = found.unclaimed or any(map(found.generations.is_undecided, found.objects))
+        self.original = await survey_original(self._store, self._ledgers.metadata)
+        self.original.deletable.clear()
+        is_open = (
+            found.unclaimed
+            or self.original.objects
+            or any(map(found.generations.is_undecided, found.objects))
+        )
         self._due_s += self._store.limits.sweep_interval_s if is_open else float("inf")
         return True
 

@@ -1,4 +1,4 @@
-"""Backups of a running cluster, with its messages. The rules B1 to B5 are in docs/protocol.md.
+"""Backups of a running cluster, with its messages. The rules B1 to B6 are in docs/protocol.md.
 
 - ``participant``: each broker's part in a cut, which is the moment that a backup stands for
 - ``mirror``: a copy of the metadata, kept current from the changes that brokers report
@@ -11,5 +11,6 @@
 - ``restore_checks``: whether a backup is whole, and a cluster is empty and large enough
 - ``verification``: reads and checks all of a backup
 - ``restore``: fills an empty cluster from a backup
+- ``original``: records where a restored cluster comes from
 - ``limits``: settings
 """

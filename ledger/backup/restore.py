@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import AT_ONCE, topics_in
+from ledger.backup.original import note_original
 from ledger.backup.repository import BackupRepository
 from ledger.backup.restore_checks import require_no_broker, require_restorable_into, require_space
 from ledger.driver import LedgerStore
@@ -181,6 +182,7 @@ class Restore:
             objects = ObjectStoreRepository(self._store)
             await self._retried(partial(objects.note_known, max(self._offloads) + 1))
         await self._retried(self._confirm)
+        await self._retried(partial(note_original, self._store, self._summary, self._manifest))
         await self._retried(self._finish)
 
     async def check(self) -> None:

@@ -43,6 +43,7 @@ from metadata.backups import BackupProgress, Backups, BackupsRecord, BackupState
 from metadata.brokers import BrokerDirectory
 from metadata.cluster import read_cluster
 from metadata.levels import BACKUPS, LEVEL
+from metadata.original import OriginalRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 
@@ -85,6 +86,8 @@ class BackupRunner:
         self.has_store = context.objects is not None
         self.last_record = BackupsRecord()
         """What `run_reads` has last read, for metrics."""
+        self.last_moment_ms = 0
+        """The moment of the last complete backup, or else of the one that was restored."""
 
     def repository(self) -> BackupRepository:
         """Return the backups in this broker's store. Raises NotSupported if it has no store."""
@@ -129,11 +132,17 @@ class BackupRunner:
             raise error
         return job.progress
 
+    async def read_status(self) -> None:
+        """Update `last_record` and `last_moment_ms`. Raises MetadataError."""
+        self.last_record = await self.records.read()
+        last = self.last_record.complete or await OriginalRepository(self._context.metadata).read()
+        self.last_moment_ms = last.moment_ms if last else 0
+
     async def run_reads(self) -> None:
         """Keep `last_record` current, until cancelled."""
         while True:
             with suppress(MagnetarError):
-                self.last_record = await self.records.read()
+                await self.read_status()
             await self._context.clock.sleep(READ_INTERVAL_S)
 
     async def run_deferred(self, is_chosen: Callable[[], bool]) -> None:

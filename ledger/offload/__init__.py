@@ -11,6 +11,7 @@
 - ``search``: finds a ledger's object without a topic's record
 - ``missing``: the objects that topics name, and that the sweeps do not find
 - ``survey``: compares the objects with the topics
+- ``original``: compares the objects of a restored cluster's original with the backup
 - ``cleaner``: deletes the objects that no topic needs
 - ``limits``: settings
 """

@@ -15,12 +15,13 @@ from itertools import islice
 from typing import Final
 
 from ledger.offload.failures import Failure
-from ledger.offload.generations import Generations
+from ledger.offload.generations import FIRST, Generations
 from ledger.offload.missing import MissingObjects
+from ledger.offload.original import survey_original
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.survey import Survey, survey
 from ledger.offload.transfer import within
-from magnetar.concurrency.together import all_done
+from magnetar.concurrency.together import all_done, for_each
 from magnetar.errors import MagnetarError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -184,7 +185,11 @@ class ObjectCleaner:
         await self._report(found)
         for ledger_id in found.adopting:
             await self._unclaimed.reopen(ledger_id, self._clock.wall_ms() - ADOPTION_TIMEOUT_MS)
-        return await self._delete(found.unneeded)
+        is_done = await self._delete(found.unneeded)
+        if found.generations.own != FIRST:
+            original = await survey_original(self._store, self._metadata)
+            await for_each(self._delete_one, original.deletable, AT_ONCE)
+        return is_done
 
     async def _delete(self, uploads: Sequence[Upload]) -> bool:
         if not uploads:

@@ -63,7 +63,7 @@ async def best_of(
     """
     damage: ObjectDamaged | None = None
     for upload in sorted(uploads, key=lambda one: (-one.size_bytes, one.name)):
-        source = await store.object(upload.ledger_id, upload.name)
+        source = store.object_of(upload)
         try:
             index = await source.read_index(upload.size_bytes)
             if (index.ledger_id, index.first_entry) != (upload.ledger_id, 0) or not fits(index):

@@ -26,7 +26,13 @@ from ledger.repair.throttle import Throttle
 from magnetar.errors import AlreadyExists
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStore, ObjectStoreError, put_bytes
+from magnetar.runtime.object_store import (
+    ObjectInfo,
+    ObjectNotFound,
+    ObjectStore,
+    ObjectStoreError,
+    put_bytes,
+)
 from metadata.cluster import read_cluster
 from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
 from metadata.restorations import Restorations
@@ -105,6 +111,10 @@ class OffloadStore:
         key = f"{await self._ledgers_folder()}/{ledger_id}/{name}"
         return LedgerObject(self.objects, key, self.limits.timeout_s)
 
+    def object_of(self, upload: Upload) -> LedgerObject:
+        """Return an object that was listed."""
+        return LedgerObject(self.objects, upload.key, self.limits.timeout_s)
+
     async def new_name(self) -> str:
         """Return the name for a new upload. The cluster's first upload creates the marker."""
         await self.ensure_marker()
@@ -146,18 +156,30 @@ class OffloadStore:
         """
         folder = await self._ledgers_folder()
         record = await self._repository.read() if ledger_id is None else None
-        listing = self.objects.list(self._folder if ledger_id is None else f"{folder}/{ledger_id}")
+        async for found in self._list(
+            self._folder if ledger_id is None else f"{folder}/{ledger_id}"
+        ):
+            if upload := _upload_in(folder, found):
+                yield upload
+            name = found.key.removeprefix(f"{self._folder}/")
+            if record is not None and name.startswith(_MARKER) and name != record.marker:
+                yield Upload(NO_LEDGER_ID, name.removeprefix(_MARKER), found.key, found.size_bytes)
+
+    async def list_of_cluster(self, cluster_id: str) -> AsyncIterator[Upload]:
+        """Yield the uploads of another cluster that uses this store."""
+        folder = f"{cluster_id}/{_LEDGERS}"
+        async for found in self._list(folder):
+            if upload := _upload_in(folder, found):
+                yield upload
+
+    async def _list(self, folder: str) -> AsyncIterator[ObjectInfo]:
+        listing = self.objects.list(folder)
         while True:
             async with within(self.limits.timeout_s, self.objects):
                 found = await anext(listing, None)
             if found is None:
                 return
-            number, _, name = found.key.removeprefix(f"{folder}/").partition("/")
-            if number.isdecimal() and name:
-                yield Upload(LedgerId(int(number)), name, found.key, found.size_bytes)
-            name = found.key.removeprefix(f"{self._folder}/")
-            if record is not None and name.startswith(_MARKER) and name != record.marker:
-                yield Upload(NO_LEDGER_ID, name.removeprefix(_MARKER), found.key, found.size_bytes)
+            yield found
 
     async def is_lost(self, key: str) -> bool:
         """Return whether an object that was just not found is certainly lost (O4).
@@ -217,3 +239,10 @@ class OffloadStore:
             if await self._repository.read() not in (None, record):
                 async with within(self.limits.timeout_s, self.objects):
                     await self.objects.delete(key)
+
+
+def _upload_in(folder: str, found: ObjectInfo) -> Upload | None:
+    number, _, name = found.key.removeprefix(f"{folder}/").partition("/")
+    if number.isdecimal() and name:
+        return Upload(LedgerId(int(number)), name, found.key, found.size_bytes)
+    return None

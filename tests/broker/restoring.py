@@ -51,7 +51,7 @@ def administration(node: Node) -> UnclaimedAdministration:
     broker = node.broker
     store = broker.parts.offloading and broker.parts.offloading.store
     return UnclaimedAdministration(
-        node.session, broker.ledgers, broker.catalog, broker.resolver, store
+        node.session, broker.ledgers, broker.catalog, broker.resolver, store, node.broker.spawn
     )
 
 

@@ -2203,6 +2203,16 @@ CATALOG: tuple[Mutant, ...] = (
         ),
     ),
     _with_store(
+        "original_freed_without_takeover",
+        "O10: a restored cluster deletes the objects of an original that may still run",
+        ("ledger/offload/original.py", " if generation_of(upload) in found.taken", ""),
+    ),
+    _with_store(
+        "original_freed_while_unclaimed",
+        "O10: a takeover deletes what was offloaded after the backup",
+        ("ledger/offload/original.py", "return bool(uploads)", "return False"),
+    ),
+    _with_store(
         "backup_reuses_damaged_segment",
         "B3: what a failed backup has uploaded is reused without a check",
         ("ledger/backup/rechecks.py", "await self._is_whole(ledger_id, segment)", "True"),

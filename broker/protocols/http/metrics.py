@@ -20,7 +20,7 @@ from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
 from broker.service.broker import Broker
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from metadata.backups import BackupsRecord
+from ledger.backup.runner import BackupRunner
 from metadata.unloaded_state import UnloadedState
 from serverlib.metric_table import PAUSE, MetricTable, Value, slices
 
@@ -143,7 +143,8 @@ BROKER_METRICS: Final = MetricTable(
         "Offloading": OFFLOAD_METRICS,
         "Backups": {
             "backup_moment_timestamp_seconds": "The time that the cluster's last complete backup"
-            " stands for, or 0 if it has made none.",
+            " stands for, or 0 if it has none. A restored cluster begins with the backup that it"
+            " was restored from.",
             "backup_running": "1 while any broker makes a backup. Deletions wait meanwhile.",
             "backup_failed": "1 if the last backup has failed, lacks ledgers, or could not delete"
             " older ones.",
@@ -195,7 +196,7 @@ class BrokerMetrics(Collector):
         values: dict[str, Value] = {
             **_totals(broker),
             **offload_values(broker.parts.offloading),
-            **_of_backups(broker.parts.backups.last_record),
+            **_of_backups(broker.parts.backups),
             **_of_router(broker),
             "schedule_held_topics": broker.parts.schedule_memory.held_topics,
             "topic_watchers": broker.parts.topic_watches.watchers,
@@ -325,10 +326,10 @@ def _of_compactions(topics: Sequence[Topic]) -> dict[str, Value]:
     }
 
 
-def _of_backups(record: BackupsRecord) -> dict[str, Value]:
-    latest, complete = record.latest, record.complete
+def _of_backups(runner: BackupRunner) -> dict[str, Value]:
+    latest = runner.last_record.latest
     return {
-        "backup_moment_timestamp_seconds": 0 if complete is None else complete.moment_ms / 1000,
+        "backup_moment_timestamp_seconds": runner.last_moment_ms / 1000,
         "backup_running": latest is not None and not latest.state.has_ended,
         "backup_failed": latest is not None and latest.state.has_ended and bool(latest.error),
     }

@@ -38,6 +38,7 @@ Modules, in reading order:
 - `other_brokers`: asks all other brokers through the SDK
 - `backups`: starts, shows and cancels backups
 - `unclaimed`: recovers or deletes ledgers that were left over after a metadata restore
+- `original_ledgers`: copies the objects of a restored cluster's original for an adoption
 - `listing`: splits topic lists into pages
 - `paging`: searches, sorts and pages the lists that span all brokers
 - `places`: converts message ids and seek positions

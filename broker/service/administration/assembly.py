@@ -199,6 +199,7 @@ def administration_of(
             broker.catalog,
             broker.resolver,
             broker.parts.offloading.store if broker.parts.offloading else None,
+            broker.spawn,
         ),
         BackupAdministration(broker),
         broker.balancer,

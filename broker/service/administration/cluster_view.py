@@ -16,6 +16,7 @@ from magnetar.errors import LedgerNotFound
 from magnetar.ids import LedgerId
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
+from metadata.original import OriginalRepository
 from metadata.store import MetadataStore
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 
@@ -96,6 +97,19 @@ class ClusterView:
                 for generation, size_bytes in sorted(found.size_bytes.items())
                 if now.is_undecided(generation)
             ]
+            repository = OriginalRepository(self._store)
+            objects = restored.original
+            if objects.size_bytes and (original := await repository.read()):
+                claims |= dict.fromkeys(
+                    objects.unclaimed.keys() - await repository.decided(), Claim.OPEN
+                )
+                older += [
+                    OlderObjects(
+                        generation, size_bytes, generation in objects.ancestors, original.cluster_id
+                    )
+                    for generation, size_bytes in sorted(objects.size_bytes.items())
+                    if generation not in original.taken_over_by(now.own)
+                ]
         return Servers(
             self._broker.directory.all(),
             sorted({*running, *await self._bookies.known()}),

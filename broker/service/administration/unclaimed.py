@@ -1,22 +1,26 @@
 """Manages unclaimed ledgers, which exist on bookies or as objects, but not in restored metadata.
 
 An operator lists these ledgers, and either turns them into a new topic or deletes them (R19, O8).
+They include the objects of a restored cluster's original that have more than the backup (O10).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Mapping, Sequence
+import logging
+from collections.abc import AsyncIterable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.service.administration.original_ledgers import copy_ledgers
 from broker.topic.compaction.adoption import first_of_block, run_in
 from broker.topic.retention.offloader import NO_STORE
 from ledger.driver import LedgerStore, ReadHandle
 from ledger.moved_ledgers import require_no_store
 from ledger.offload.generations import is_generation
 from ledger.offload.layout import ObjectDamaged
+from ledger.offload.original import survey_original
 from ledger.offload.search import FoundObject, best_of
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.survey import survey
@@ -26,8 +30,10 @@ from magnetar.admin.values import UnclaimedLedger
 from magnetar.entry import Flag, parse_header, parse_prefix
 from magnetar.errors import (
     BadVersion,
+    ConnectionLoss,
     InvalidArgument,
     InvalidFrame,
+    MagnetarError,
     NotFound,
     NotSupported,
     ResourceExists,
@@ -39,6 +45,7 @@ from magnetar.topic import TopicName
 from metadata.compaction import CompactedRun, Compaction
 from metadata.ledgers import LedgerRepository
 from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
+from metadata.original import OriginalRepository
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRepository
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -49,6 +56,9 @@ MESSAGES = "messages"
 COMPACTED = "compacted messages"
 OTHER = "topic state, not messages"
 DESCRIBED_AT_ONCE = 32
+
+_Ledgers = Mapping[LedgerId, Sequence[Upload]]
+_log = logging.getLogger(__name__)
 
 
 class UnclaimedAdministration:
@@ -64,7 +74,12 @@ class UnclaimedAdministration:
         catalog: TopicCatalog,
         resolver: PolicyResolver,
         objects: OffloadStore | None,
+        spawn: Callable[[Coroutine[object, object, None], str], None],
     ) -> None:
+        self._spawn = spawn
+        self._original = OriginalRepository(store)
+        self._adoptions: dict[tuple[str, frozenset[int]], asyncio.Future[int | MagnetarError]] = {}
+        """The running adoptions of the original's ledgers."""
         self._store = store
         self._objects = objects
         self._unclaimed = UnclaimedLedgers(store)
@@ -78,21 +93,35 @@ class UnclaimedAdministration:
 
         A ledger is unclaimed if it exists on bookies but not in metadata restored from a backup.
         """
-        found, described = [*(await self._all()).items()], list[UnclaimedLedger]()
+        own, of_original = await self._all()
+        found = sorted({**own, **of_original}.items())
+        described: list[UnclaimedLedger] = []
         for start in range(0, len(found), DESCRIBED_AT_ONCE):
             some = found[start : start + DESCRIBED_AT_ONCE]
-            described += await asyncio.gather(*(self._describe(*one) for one in some))
+            described += await asyncio.gather(
+                *(self._describe(number, uploads, is_own=number in own) for number, uploads in some)
+            )
         return described
 
-    async def _all(self) -> dict[LedgerId, Sequence[Upload]]:
-        """Return the unclaimed ledgers in the order of their ids, each with its objects."""
-        found: dict[LedgerId, Sequence[Upload]] = dict.fromkeys(await self._unclaimed.list(), ())
-        if self._objects is not None:
-            found.update((await survey(self._objects, self._store)).unclaimed)
-        return dict(sorted(found.items()))
+    async def _all(self) -> tuple[_Ledgers, _Ledgers]:
+        """Return this cluster's unclaimed ledgers and the original's, each with its objects.
 
-    async def _describe(self, ledger_id: LedgerId, uploads: Sequence[Upload]) -> UnclaimedLedger:
-        described = _described(ledger_id, *await self._ledgers.inspect(ledger_id))
+        If both have the same id, the original's ledger appears once the other is decided.
+        """
+        own: dict[LedgerId, Sequence[Upload]] = dict.fromkeys(await self._unclaimed.list(), ())
+        if self._objects is None:
+            return own, {}
+        own.update((await survey(self._objects, self._store)).unclaimed)
+        others = (await survey_original(self._objects, self._store)).unclaimed
+        return own, {number: uploads for number, uploads in others.items() if number not in own}
+
+    async def _describe(
+        self, ledger_id: LedgerId, uploads: Sequence[Upload], *, is_own: bool
+    ) -> UnclaimedLedger:
+        if is_own:
+            described = _described(ledger_id, *await self._ledgers.inspect(ledger_id))
+        else:
+            described = UnclaimedLedger(ledger_id, 0, "unknown: its object is of another ledger")
         try:
             if (found := await self._object(uploads)) is None:
                 return described
@@ -117,30 +146,40 @@ class UnclaimedAdministration:
         if self._objects is None:
             raise NotSupported(NO_STORE)
         found = await survey(self._objects, self._store)
-        others = found.objects.keys() - {found.generations.own}
-        if unknown := [one for one in generations if one not in others or not is_generation(one)]:
+        original = await survey_original(self._objects, self._store)
+        others = {*filter(is_generation, found.objects), *original.objects} - {
+            found.generations.own
+        }
+        if unknown := [generation for generation in generations if generation not in others]:
             raise ResourceNotFound(
                 f"the store has no objects of another generation {unknown[0]!r}; it has those of:"
                 f" {', '.join(sorted(others)) or 'none'}"
             )
-        wanted = {*generations} or found.generations.ancestors
+        wanted = (
+            {*generations} - {*original.objects} if generations else found.generations.ancestors
+        )
         if count := sum(found.objects[one] for one in wanted):
             await self._objects.ensure_marker()
             taken = partial(_with_taken, found.generations.own, sorted(wanted))
             await ObjectStoreRepository(self._store).update(taken)
-        return count
+        if of_original := sorted(original.objects.keys() & (generations or original.ancestors)):
+            await self._objects.ensure_marker()
+            await self._original.take_over(of_original, found.generations.own)
+        return count + sum(original.objects[generation] for generation in of_original)
 
     async def drop(self, ledger_ids: Sequence[int]) -> int:
         """Delete the given unclaimed ledgers, and return how many were deleted.
 
         Raises InvalidArgument or ResourceNotFound.
         """
-        wanted = await self._checked_ids(ledger_ids)
+        wanted, of_original = await self._checked_ids(ledger_ids)
+        for ledger_id in of_original:
+            await self._original.decide(ledger_id)
         for ledger_id in wanted:
             await self._unclaimed.report(ledger_id)  # no bookie reports an object
             await self._unclaimed.drop(ledger_id)
             await self._ledgers.undo_adoption(ledger_id)
-        return len(wanted)
+        return len(wanted) + len(of_original)
 
     async def adopt(
         self, topic: str, wanted: Sequence[int], *, skip_transactional: bool = False
@@ -151,8 +190,15 @@ class UnclaimedAdministration:
         ledgers are already numbered and would clash with an existing topic's numbering. Raises
         InvalidArgument, ResourceNotFound or ResourceExists.
         """
-        ledger_ids = await self._checked_ids(wanted)
         name = TopicName.parse(topic)
+        if running := self._adoptions.get((name.full, frozenset(wanted))):
+            return await _result_of(running)
+        ledger_ids, of_original = await self._checked_ids(wanted)
+        if ledger_ids and of_original:
+            raise InvalidArgument(
+                f"ledger {min(of_original)} is of the cluster that this one was restored from, and"
+                f" {min(ledger_ids)} is not; adopt them into separate topics"
+            )
         try:
             await self._catalog.partitions_of(name)
         except TopicNotFound:
@@ -160,6 +206,8 @@ class UnclaimedAdministration:
         else:
             raise ResourceExists(f"{name.full} already exists; choose a new topic name")
         policies = await self._resolver.resolve(name)
+        if of_original:
+            return await _result_of(self._start_adoption(name, of_original, skip_transactional))
         quorums = Quorums(
             policies.ensemble_size, policies.write_quorum, effective_ack_quorum(policies)
         )
@@ -190,6 +238,52 @@ class UnclaimedAdministration:
         run = _only_run(runs, infos, end)
         await self._create_topic(name, infos, max(end, run.horizon), run)
         return run.messages + max(end - run.horizon, 0)
+
+    def _start_adoption(
+        self, name: TopicName, ledgers: _Ledgers, skip_transactional: bool
+    ) -> asyncio.Future[int | MagnetarError]:
+        """Adopt the original's ledgers in a task, because copying them can outlast the call."""
+        key = name.full, frozenset[int](ledgers)
+
+        async def run() -> None:
+            result: int | MagnetarError = ConnectionLoss("the adoption was interrupted; repeat it")
+            try:
+                result = await self._adopt_copies(name, ledgers, skip_transactional)
+            except MagnetarError as error:
+                _log.warning("%s: the adoption has failed: %s", name.full, error)
+                result = error
+            finally:
+                self._adoptions.pop(key).set_result(result)
+
+        if key not in self._adoptions:
+            self._adoptions[key] = asyncio.get_running_loop().create_future()
+            self._spawn(run(), "adoption")
+        return self._adoptions[key]
+
+    async def _adopt_copies(
+        self, name: TopicName, ledgers: _Ledgers, skip_transactional: bool
+    ) -> int:
+        assert self._objects is not None
+        sources = []
+        end = -1
+        for ledger_id, uploads in ledgers.items():
+            if (found := await self._object(uploads)) is None:
+                raise InvalidArgument(
+                    f"the object of ledger {ledger_id} is of another ledger; repeat the call"
+                    " without it"
+                )
+            _require_next(ledger_id, found.contents.blocks[0].first.first_ordinal, end)
+            end = found.contents.last.first_ordinal + found.contents.last.messages
+            if not skip_transactional:
+                await _refuse_transactional(ledger_id, found.entries())
+            sources.append(found)
+        infos = await copy_ledgers(
+            sources, name.full, self._objects, self._store, self._ledgers.clock
+        )
+        await self._create_topic(name, infos, end, None)
+        for ledger_id in ledgers:
+            await self._original.decide(ledger_id)
+        return end - infos[0].first_ordinal
 
     async def _source(
         self, ledger_id: LedgerId, uploads: Sequence[Upload], quorums: Quorums, is_reported: bool
@@ -251,22 +345,33 @@ class UnclaimedAdministration:
         for ledger_id in taken:
             await self._unclaimed.end_adoption(ledger_id)
 
-    async def _checked_ids(self, wanted: Sequence[int]) -> Mapping[LedgerId, Sequence[Upload]]:
-        """Validate the ledger ids, and return them sorted, each with its objects.
+    async def _checked_ids(self, wanted: Sequence[int]) -> tuple[_Ledgers, _Ledgers]:
+        """Validate the ledger ids, and return them sorted, and divided as by `_all`.
 
         Raises InvalidArgument if `wanted` is empty, or ResourceNotFound if an id is not in the list
         of unclaimed ledgers.
         """
         if not wanted:
             raise InvalidArgument("no ledger ids were given; name at least one ledger")
-        unclaimed = await self._all()
+        own, of_original = await self._all()
         for number in wanted:
-            if number not in unclaimed:
+            if number not in own and number not in of_original:
                 raise ResourceNotFound(
                     f"ledger {number} is not an unclaimed ledger; list those with"
                     " `magnetar admin ledgers unclaimed`"
                 )
-        return {one: unclaimed[one] for one in sorted(map(LedgerId, wanted))}
+        ledger_ids = sorted(map(LedgerId, wanted))
+        return (
+            {number: own[number] for number in ledger_ids if number in own},
+            {number: of_original[number] for number in ledger_ids if number in of_original},
+        )
+
+
+async def _result_of(adoption: asyncio.Future[int | MagnetarError]) -> int:
+    result = await asyncio.shield(adoption)
+    if isinstance(result, MagnetarError):
+        raise result
+    return result
 
 
 def _with_taken(own: str, wanted: Sequence[str], record: ObjectStoreRecord) -> ObjectStoreRecord:

@@ -43,6 +43,8 @@ class OlderObjects:
     generation: str
     size_bytes: int
     is_ancestor: bool
+    folder: str = ""
+    """The folder of the original, if they are not in the one of this cluster (O10)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,9 +183,9 @@ def _of_ledgers(ledgers: LedgerCounts, unclaimed: int) -> Iterator[Finding]:
 
 
 def _of_older_objects(older: Sequence[OlderObjects]) -> Iterator[Finding]:
-    def finding(whose: str, size_bytes: int, *generation: str) -> Finding:
+    def finding(severity: str, whose: str, size_bytes: int, *generation: str) -> Finding:
         return Finding(
-            NOTE if generation else WARNING,
+            severity,
             Code.OBJECTS_NOT_TAKEN_OVER,
             f"the object store has {size_bytes:,} bytes {whose}",
             "retention does not delete them, because that cluster may still need them",
@@ -191,12 +193,18 @@ def _of_older_objects(older: Sequence[OlderObjects]) -> Iterator[Finding]:
             f" `{magnetar('admin ledgers take-over', *generation)}`; if it runs, leave them",
         )
 
-    if size_bytes := sum(one.size_bytes for one in older if one.is_ancestor):
-        yield finding("of the cluster that this one was restored from", size_bytes)
+    ancestors = [objects for objects in older if objects.is_ancestor]
+    for folder in sorted({objects.folder for objects in ancestors}):
+        size_bytes = sum(objects.size_bytes for objects in ancestors if objects.folder == folder)
+        whose = "of the cluster that this one was restored from"
+        if folder:  # no topic depends on them
+            yield finding(NOTE, f"{whose}, in {folder}/", size_bytes)
+        else:
+            yield finding(WARNING, whose, size_bytes)
     for one in older:
         if not one.is_ancestor:
             whose = f"of generation {one.generation}, which is a copy or an earlier restore"
-            yield finding(whose, one.size_bytes, one.generation)
+            yield finding(NOTE, whose, one.size_bytes, one.generation)
 
 
 def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:

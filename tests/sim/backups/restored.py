@@ -11,9 +11,12 @@ from typing import Any
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.repository import BackupRepository
 from ledger.backup.restore import Restore, RestoreTarget
+from ledger.offload.limits import OffloadLimits
+from ledger.offload.store import OffloadStore
 from ledger.quorum import Quorums
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
+from tests.sim.backups.original import check_takeover
 from tests.sim.backups.watch import RESTORED, Backup
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.config import Config
@@ -99,6 +102,10 @@ class RestoredWorld(ClusterWorld):
             quorums_of=quorums_of,
         )
         await Restore(repository, summary, await repository.read_manifest(summary), target).run()
+        store = OffloadStore(
+            repository.objects, tool.store, tool.clock, random.Random(0), OffloadLimits()
+        )
+        await check_takeover(store, tool.store, self._backup.manifest)
 
     async def _check_new_ids(self) -> None:
         """Load each topic. What it stores next must have an id and an offset that are new."""
