@@ -55,6 +55,7 @@ Upgrades, backups and security:
 - `levels`: finds the newest data format that all running processes can read
 - `held_level`: keeps brokers on the old data format for a while after a rolling upgrade
 - `backups`: the running backup, the last results, and the deletions that wait for it
+- `topic_restores`: the progress and the new ledgers of the last restore of one topic
 - `pausable`: a store that lists and pauses its writes, for a backup
 - `bookie_marks`: detects that a bookie's disk or the metadata was restored from a backup
 - `restorations`: records each time that the metadata was restored from a backup

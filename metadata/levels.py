@@ -143,6 +143,10 @@ OUTER_GUARDS: Final = 14
 """The format version from which writers notice that a bucket was deleted and recreated."""
 LONG_STRIPES: Final = 14
 """The format version from which consecutive entries of a striped ledger can share a write set."""
+SUSPENDED_EXPIRY: Final = 14
+"""The format version from which brokers obey the policy `expiry_suspended`."""
+TOPIC_RESTORES: Final = 14
+"""The format version from which one topic can be restored into a running cluster."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

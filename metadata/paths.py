@@ -41,6 +41,7 @@
     /object-store                               the cluster's folder and marker in its object store
     /backups                                    the progress and the results of the last backups
     /unfinished-restore                         the backup that is being restored
+    /topic-restore/LEDGER                       the last restore of a topic, and its new ledgers
     /running-backup             (ephemeral)     the backup that is being made
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
@@ -73,6 +74,7 @@ HELD_LEVEL: Final = "/held-level"
 OBJECT_STORE: Final = "/object-store"
 BACKUPS: Final = "/backups"
 UNFINISHED_RESTORE: Final = "/unfinished-restore"
+TOPIC_RESTORE: Final = "/topic-restore"
 RUNNING_BACKUP: Final = "/running-backup"
 PEERS: Final = "/peers"
 USERS: Final = "/users"
@@ -124,7 +126,7 @@ _NOT_BACKED_UP: Final = frozenset(
     path.split("/")[1]
     for path in (
         *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, OBJECT_STORE, ZOOKEEPER_OWN),
-        *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE),
+        *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE, TOPIC_RESTORE),
         *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE),
     )
 )
@@ -337,6 +339,10 @@ def is_backed_up(path: str) -> bool:
 
 def deferred_ledger(ledger_id: LedgerId) -> str:
     return f"{DEFERRED_LEDGERS}/{ledger_id & 0xFF:02x}/{ledger_id}"
+
+
+def restoring_ledger(ledger_id: LedgerId) -> str:
+    return f"{TOPIC_RESTORE}/{ledger_id}"
 
 
 def is_leaf(path: str) -> bool:

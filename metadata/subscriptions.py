@@ -198,6 +198,18 @@ class PatternSubscriptions:
         await delete_folder(self._store, paths.pattern_subscriptions_of(tenant, namespace))
 
 
+def subscriptions_in(
+    nodes: Mapping[str, bytes], topic: PartitionedTopicRecord
+) -> dict[str, SubscriptionRecord]:
+    """Return a topic's subscriptions among the nodes of a backup, by path."""
+    folder = f"{_folder(topic)}/"
+    return {
+        path: read_subscription(RecordReader("subscription", value))
+        for path, value in nodes.items()
+        if path.startswith(folder) and path != folder + _DELETED
+    }
+
+
 def _folder(topic: PartitionedTopicRecord) -> str:
     return paths.subscriptions_of(topic.name, topic.created_ms)
 

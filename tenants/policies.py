@@ -44,6 +44,7 @@ LARGE_MESSAGE_SIZE: Final = "max_large_message_size_bytes"
 The policy's own field then has their maximum. This one counts only while that is so, because they
 keep it when they change the policy.
 """
+EXPIRY_SUSPENDED: Final = "expiry_suspended"
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -378,6 +379,12 @@ class TopicPolicies:
     )
     dead_letter_expired: bool = _setting(
         False, "Whether expired messages go to the subscription's dead-letter topic."
+    )
+    expiry_suspended: bool = _setting(
+        False,
+        "Whether retention, time to live, evicting backlog quotas and the expiry of queues, groups"
+        " and MQTT sessions are suspended, such as after a restore.",
+        local=True,
     )
     backlog_quota_bytes: int = _setting(
         UNLIMITED,

@@ -20,7 +20,14 @@ from metadata.levels import LEVEL
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.errors import NamespaceNotFound, PolicyError
-from tenants.policies import Level, PolicyValue, TopicPolicies, checked_from_store, in_force
+from tenants.policies import (
+    EXPIRY_SUSPENDED,
+    Level,
+    PolicyValue,
+    TopicPolicies,
+    checked_from_store,
+    in_force,
+)
 from tenants.record_cache import RecordCache, Watch
 
 MAX_CACHED_LEVELS: Final = 200_000
@@ -76,6 +83,8 @@ class PolicyResolver:
         inherited = await self.stored_for_namespace(topic.tenant, topic.namespace)
         # A topic that is not persistent has no record.
         own = await self._topic_level(topic.base.full) if topic.persistent else {}
+        if not topic.persistent:  # no backup has its messages
+            inherited.pop(EXPIRY_SUSPENDED, None)
         try:
             return self._overlay(frozenset(own), **(inherited | own))
         except PolicyError as error:

@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Final, Self
 
 from magnetar.topic import TopicName, check_name
-from tenants.policies import TopicPolicies
+from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
 
 
 class Need(Enum):
@@ -49,8 +49,8 @@ ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
 LIMIT_POLICIES: Final = frozenset(
     one.name for one in fields(TopicPolicies) if one.name.startswith(("max_", "backlog_quota_"))
-)
-"""The names of the policies that set a maximum or a backlog quota.
+) | {EXPIRY_SUSPENDED}
+"""The names of the policies that set a maximum or a backlog quota, or suspend the quota.
 
 With --protect-limits, only superusers may change them.
 """
@@ -190,6 +190,7 @@ RULES: Final[Mapping[str, Need]] = {
     "backups.list": Need.CLUSTER,
     "backups.start": Need.CLUSTER,
     "backups.cancel": Need.CLUSTER,
+    "backups.restore": Need.CLUSTER,
 }
 
 

@@ -3,6 +3,7 @@
 - `broker`: the methods that protocol handlers call for clients. It authorizes each request.
 - `administration`: the operations of the admin API, including search and trace.
 - `gateway`: publishes to and consumes from any topic, for clients that know only this broker.
+- `restoring`: restores one topic from a backup.
 - `group_requests`: applies the policies of RocketMQ's consumer groups.
 - `redrives`: republishes dead letters at a client's request.
 - `doctor`: the rules that turn statistics into findings.

@@ -1,4 +1,4 @@
-"""Backups of a running cluster, with its messages. The rules B1 to B6 are in docs/protocol.md.
+"""Backups of a running cluster, with its messages. The rules B1 to B7 are in docs/protocol.md.
 
 - ``participant``: each broker's part in a cut, which is the moment that a backup stands for
 - ``mirror``: a copy of the metadata, kept current from the changes that brokers report
@@ -10,6 +10,8 @@
 - ``runner``: runs a broker's backup, and stores its progress
 - ``restore_checks``: whether a backup is whole, and a cluster is empty and large enough
 - ``verification``: reads and checks all of a backup
+- ``restore_reader``: reads a backup's entries, with retries
+- ``restore_damage``: chooses what to restore of a damaged backup
 - ``restore``: fills an empty cluster from a backup
 - ``original``: records where a restored cluster comes from
 - ``limits``: settings

@@ -11,14 +11,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import count, groupby
-from typing import Final, TypeVar
+from itertools import groupby
+from typing import Final
 
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import AT_ONCE, topics_in
 from ledger.backup.original import note_original
 from ledger.backup.repository import BackupRepository
 from ledger.backup.restore_checks import require_no_broker, require_restorable_into, require_space
+from ledger.backup.restore_reader import BackupReader, Retries
 from ledger.driver import LedgerStore
 from ledger.offload.layout import ObjectBuilder, ObjectDamaged, ObjectIndex, Summarize
 from ledger.offload.store import OffloadStore, Upload
@@ -28,14 +29,11 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyExists,
     InvalidArgument,
-    LedgerError,
     LedgerNotFound,
-    MetadataError,
     NotFound,
     ResourceInUse,
 )
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.clock import Clock
 from magnetar.runtime.object_store import ObjectNotFound
 from metadata import paths
 from metadata.backups import unfinished_restore
@@ -50,51 +48,6 @@ from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
 
 LEDGERS_AT_ONCE: Final = 16
-FIRST_DELAY_S: Final = 0.1
-MAX_DELAY_S: Final = 5.0
-DAMAGED_ATTEMPTS: Final = 5
-"""How often wrong bytes or a missing object are requested, since waiting longer will not help."""
-
-_Result = TypeVar("_Result")
-
-
-class Retries:
-    """Repeats a step for `retry_s` after an error of the store, the bookies or the metadata."""
-
-    def __init__(self, clock: Clock, retry_s: float) -> None:
-        self._clock = clock
-        self._retry_s = retry_s
-        self._errors: dict[object, str] = {}
-        self._final: Exception | None = None
-
-    @property
-    def error(self) -> str:
-        """The error of a step that is being retried, or ""."""
-        return next(iter(self._errors.values()), "")
-
-    async def run(self, step: Callable[[], Awaitable[_Result]]) -> _Result:
-        """Return the step's result. Steps can be nested, and then end with the inner one."""
-        deadline_s, delay_s, damaged = None, FIRST_DELAY_S, count(1)
-        while True:
-            try:
-                return await step()
-            except (LedgerError, MetadataError) as error:
-                now_s = self._clock.monotonic_s()
-                deadline_s = now_s + self._retry_s if deadline_s is None else deadline_s
-                is_damaged = isinstance(error, ObjectDamaged | ObjectNotFound)
-                if (
-                    error is self._final
-                    or now_s >= deadline_s
-                    or (is_damaged and next(damaged) >= DAMAGED_ATTEMPTS)
-                ):
-                    self._final = error
-                    raise
-                self._errors[step] = str(error)
-            try:
-                await self._clock.sleep(delay_s)
-            finally:
-                self._errors.pop(step, None)
-            delay_s = min(delay_s * 2, MAX_DELAY_S)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -140,14 +93,16 @@ class Restore:
         target: RestoreTarget,
         retries: Retries | None = None,
     ) -> None:
-        self._repository = repository
+        retries = retries or Retries(target.ledgers.clock, 0)
+        self._reader = BackupReader(repository, summary, retries)
         self._summary = summary
         self._manifest = manifest
         self._target = target
         self._store = target.metadata
         self._records = LedgerRepository(target.metadata)
-        self._retried = (retries or Retries(target.ledgers.clock, 0)).run
+        self._retried = retries.run
         self._for_store = offloaded_only(manifest) if target.offload else set()
+        self._for_store -= {ledger.ledger_id for ledger in manifest.ledgers if ledger.lost}
         self._offloads: dict[LedgerId, Offload] = {}
         self._read_bytes: dict[LedgerId, int] = {}
         self._done_bytes = 0
@@ -193,7 +148,7 @@ class Restore:
             await target.offload.check_marker()
         elif await ObjectStoreRepository(store).read() is not None:
             raise InvalidArgument("the restore has begun with an --object-store; give it again")
-        left = {one.ledger_id: one for one in self._manifest.ledgers if not one.lost}
+        left = {one.ledger_id: one for one in self._manifest.ledgers if one.segments}
 
         async def look(ledger: BackedUpLedger) -> None:
             if (stored := await self._stored_entries(ledger)) is not None:
@@ -262,7 +217,7 @@ class Restore:
             await for_each(lambda path: self._retried(partial(write, path)), level, AT_ONCE)
 
     async def _restore(self, ledger: BackedUpLedger) -> None:
-        if ledger.lost:
+        if ledger.lost and not ledger.segments:
             await self._retried(partial(self._leave_out, ledger))
         else:
             write = self._to_store if ledger.ledger_id in self._for_store else self._to_bookies
@@ -273,15 +228,9 @@ class Restore:
 
     async def _entries(self, ledger: BackedUpLedger) -> AsyncIterator[Sequence[bytes]]:
         self._read_bytes[ledger.ledger_id] = 0
-        for segment in ledger.segments:
-            source = self._repository.segment(self._summary.series, ledger.ledger_id, segment.name)
-            index = await self._retried(partial(source.read_index, segment.size_bytes))
-            if not index.matches(ledger.ledger_id, segment.entries):
-                raise ObjectDamaged(f"{source.key} has other entries than its name says")
-            for info in index.blocks:
-                block = await self._retried(partial(source.read_block, info))
-                self._read_bytes[ledger.ledger_id] += info.size_bytes
-                yield block.entries()
+        async for entries in self._reader.entries(ledger):
+            self._read_bytes[ledger.ledger_id] += sum(map(len, entries))
+            yield entries
 
     async def _stored_entries(self, ledger: BackedUpLedger) -> int | None:
         try:
@@ -305,7 +254,8 @@ class Restore:
             await self._records.delete(ledger.ledger_id)
 
     async def _to_bookies(self, ledger: BackedUpLedger) -> None:
-        if await self._stored_entries(ledger) != ledger.entries:
+        stored = await self._stored_entries(ledger)
+        if stored is None or stored < ledger.entries:
             await self._confirm()
             quorums = await self._target.quorums_of(ledger.topic)
             properties = ledger.properties or RESTORED_PROPERTIES

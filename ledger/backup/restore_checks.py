@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from ledger.backup.manifest import Manifest, Summary
 from ledger.backup.mirror import Mirror
 from ledger.backup.repository import BackupRepository
-from ledger.backup.verification import Verification
 from magnetar.errors import (
     NotEnoughBookies,
     NotSupported,
@@ -53,17 +51,6 @@ async def read_restorable(repository: BackupRepository, summary: Summary) -> Man
             " backup, or add --skip-damaged to restore the other ledgers"
         )
     return manifest
-
-
-async def read_intact(repository: BackupRepository, summary: Summary) -> Manifest:
-    """Read all of a backup, and return a manifest in which its damaged ledgers are lost."""
-    await (verification := Verification(repository, summary)).run()
-    manifest, damaged = await repository.read_manifest(summary), verification.damaged
-    ledgers = (
-        replace(one, segments=(), lost=damaged[one.ledger_id]) if one.ledger_id in damaged else one
-        for one in manifest.ledgers
-    )
-    return replace(manifest, ledgers=tuple(ledgers))
 
 
 async def require_restorable_into(store: MetadataStore, backup_id: str) -> bool:
@@ -116,7 +103,11 @@ async def require_no_broker(store: MetadataStore) -> None:
         raise ResourceInUse(f"brokers are running ({names}); stop them, but not the bookies")
 
 
-def require_space(ledgers: Sequence[tuple[int, int]], disks: Sequence[tuple[int, int]]) -> None:
+def require_space(
+    ledgers: Sequence[tuple[int, int]],
+    disks: Sequence[tuple[int, int]],
+    other_remedy: str = "give --object-store for the ledgers that were offloaded",
+) -> None:
     """Raise NotEnoughBookies unless the (size, copies) fit on the disks' (free, total) bytes."""
     one_copy = sum(size_bytes for size_bytes, _ in ledgers)
     needed = sum(size_bytes * copies for size_bytes, copies in ledgers)
@@ -128,6 +119,5 @@ def require_space(ledgers: Sequence[tuple[int, int]], disks: Sequence[tuple[int,
     if usable < needed:
         raise NotEnoughBookies(
             f"too little disk space: the ledgers need {needed:,} bytes with their copies, and"
-            f" {usable:,} can be used; use larger disks or more bookies, or give --object-store"
-            " for the ledgers that were offloaded"
+            f" {usable:,} can be used; use larger disks or more bookies, or {other_remedy}"
         )

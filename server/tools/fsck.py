@@ -29,6 +29,7 @@ from metadata.backups import DeferredLedgers
 from metadata.batching import in_batches
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore
+from metadata.topic_restores import TopicRestoreRepository
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, all_topics
 from server.tools.objects import NO_STORE, ObjectCheck
 from server.tools.orphans import Orphans
@@ -97,11 +98,12 @@ async def fsck(
             if ledger_id not in listed and await _is_missing(parts, topic.name, ledger_id):
                 findings.append(Finding(ledger_id, "its record does not exist", topic.name))
     spilled = await SpilledLedgers(parts.store).all()
+    restoring = await TopicRestoreRepository(parts.store).ledgers()
     listed -= {one async for one in DeferredLedgers(parts.store).list()}  # they await a backup
     findings += [
         Finding(None, f"its record is damaged: {why}", one) for one, why in damaged.items()
     ]
-    unused = [] if damaged else sorted(listed - owners.keys() - spilled)
+    unused = [] if damaged else sorted(listed - owners.keys() - spilled - restoring)
     async for ledger_id, why in in_batches(orphans.settle, unused):
         if why:
             findings.append(Finding(ledger_id, f"no topic uses it; {why}"))

@@ -9,8 +9,9 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
+from ledger.backup.restore_checks import require_no_broker
 from magnetar.concurrency.together import for_each
-from magnetar.errors import AlreadyExists, InvalidArgument, ResourceInUse
+from magnetar.errors import AlreadyExists, InvalidArgument, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.cas import create_settled
@@ -19,8 +20,10 @@ from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import decode_ledger, encode_ledger
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore, child_names
+from metadata.tenants import PoliciesRecord, PolicyRepository
 from server.security import Security
 from server.tools.export_file import Nodes
+from tenants.policies import EXPIRY_SUSPENDED
 
 _AT_ONCE: Final = 64
 
@@ -117,6 +120,20 @@ def with_copies(nodes: Nodes, copies: int) -> Nodes:
                     replace(ledger, wanted_ensemble_size=copies, wanted_write_quorum=copies)
                 )
     return changed
+
+
+async def suspend_expiry(store: MetadataStore) -> None:
+    """Set the cluster's policy. Raises ResourceInUse if brokers run, and NotFound."""
+    await read_cluster(store)
+    await require_no_broker(store)
+    repository = PolicyRepository(store)
+    version: int | None = None
+    try:
+        record, version = await repository.get_cluster()
+    except NotFound:
+        record = PoliciesRecord()
+    policies = {**record.policies, EXPIRY_SUSPENDED: True}
+    await repository.put_cluster(replace(record, policies=policies), version)
 
 
 async def _require_stopped(store: MetadataStore) -> None:

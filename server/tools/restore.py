@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import secrets
+import shlex
 import shutil
+from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -12,24 +14,29 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from broker.service.restoring.expiry import expiring_policies, expiring_queues
+from broker.service.restoring.stored_state import earlier_state_note
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
 from ledger.backup.manifest import Manifest, Summary
-from ledger.backup.restore import Restore, RestoreTarget, Retries, mark_unfinished, offloaded_only
+from ledger.backup.mirror import topics_in
+from ledger.backup.restore import Restore, RestoreTarget, mark_unfinished, offloaded_only
 from ledger.backup.restore_checks import (
-    read_intact,
     read_restorable,
     require_restorable_into,
     require_space,
 )
-from ledger.offload.layout import ObjectDamaged
+from ledger.backup.restore_damage import read_intact, with_earlier_states
+from ledger.backup.restore_reader import DAMAGE as DAMAGE
+from ledger.backup.restore_reader import BackupReader, Retries
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.folder_store import FolderStore
-from magnetar.runtime.object_store import ObjectNotFound
+from magnetar.topic import TopicName
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
+from metadata.paths import PERSISTENT
 from metadata.store import MetadataStore
 from metadata.tenants import PolicyRepository
 from server.folder_identity import renew_identity
@@ -37,13 +44,11 @@ from server.object_stores import ObjectStores
 from server.parts import STANDALONE_POLICIES, data_folder, running_only_bookie
 from server.process import end_process
 from server.tools.connection import Cluster, connected, connected_to, objects_of
-from server.tools.restore_plan import RestorePlan, Target
+from server.tools.restore_plan import RestorePlan, Target, listed
 from server.tools.stored_backups import chosen_backup, repository_of
 
 FIRST_RETRY_S: Final = 3.0
 """For how long the first request to the store is retried, where an error is often a mistake."""
-DAMAGE: Final = (ObjectDamaged, ObjectNotFound)
-"""The errors with which a restore of a damaged backup ends."""
 _ALLOWED_FILES: Final = frozenset({"lost+found", "metadata", "secrets.key"})
 
 Backup = tuple[Summary, Manifest]
@@ -72,6 +77,7 @@ class RestoreCommand:
                 raise InvalidArgument(f"--object-store {folder} does not exist; mount or create it")
         self.retries = Retries(self._clock, BackupLimits().retry_s)
         self.notes: list[str] = []
+        self._damaged_topics: list[str] = []
         self.restore: Restore | None = None
 
     async def choose(self) -> Backup:
@@ -84,11 +90,15 @@ class RestoreCommand:
                 f"this machine's clock is {behind_ms / 1000:,.1f} s behind the backup's moment, so"
                 " ids could be given twice; set the clock"
             )
-        read = read_intact if self._options["skip_damaged"] else read_restorable
-        return summary, await self.retries.run(partial(read, repository, summary))
+        if self._options["skip_damaged"]:
+            read = partial(read_intact, repository, summary, self.retries)
+        else:
+            read = partial(read_restorable, repository, summary)
+        return summary, await self.retries.run(read)
 
     async def run(self, summary: Summary, manifest: Manifest) -> None:
         """Check the target, and fill it."""
+        manifest, self._damaged_topics = with_earlier_states(manifest)
         if self._data is None:
             async with connected(self._options) as cluster:
                 bookies = len(cluster.ledgers.bookies.writable())
@@ -112,6 +122,8 @@ class RestoreCommand:
             has_object_store=self.object_store is not None,
             lower_quorums=self._options["lower_quorums"],
             keep_peers=None if peers is None else peers == "keep",
+            suspend_expiry=self._options.get("suspend_expiry", False),
+            damaged_topics=self._damaged_topics,
         )
         if self._data is not None:
             target = replace(target, defaults=STANDALONE_POLICIES, is_standalone=True)
@@ -166,11 +178,46 @@ class RestoreCommand:
             quorums_of=quorums_of,
         )
         adapted = replace(manifest, nodes=plan.nodes)
-        self.notes = plan.notes
+        self.notes = [*plan.notes, *map(earlier_state_note, self._damaged_topics)]
         self.restore = Restore(self._repository, summary, adapted, target, self.retries)
         await self.restore.check()
         ObjectStores.of(_object_store(self._options), create_folders=True)
+        reader = BackupReader(self._repository, summary, self.retries)
+        expiring: defaultdict[str, set[str]] = defaultdict(set)
+        if not plan.is_expiry_suspended:
+            async for argument, queue in expiring_queues(manifest, reader):
+                expiring[f"the queues' {argument}"].add(queue)
         await self.restore.run()
+        now_ms = self._clock.wall_ms()  # copying can take hours
+        for topic in topics_in(manifest.nodes):
+            policies = plan.policies_of(topic.name)
+            for policy in expiring_policies(topic, policies, summary.moment_ms, now_ms):
+                name = TopicName.parse(topic.name).base.full.removeprefix(PERSISTENT)
+                expiring[f"the policy {policy}"].add(name)
+        self._note_expiry(expiring)
+
+    def _note_expiry(self, expiring: Mapping[str, set[str]]) -> None:
+        for cause, names in sorted(expiring.items()):
+            self.notes.append(
+                f"Messages can expire at once because of {cause}: {listed(sorted(names))}."
+            )
+        if expiring:
+            target = f"--data {shlex.quote(str(self._data))}" if self._data else "--metadata URL"
+            self.notes.append(
+                f"To keep them, run this before the start: magnetar cluster suspend-expiry {target}"
+            )
+
+    @property
+    def store_options(self) -> list[str]:
+        """The words with which a server must be started to reach the object store."""
+        if self.object_store is None:
+            return []
+        given = _object_store(self._options) | {"object_store": self.object_store.location}
+        words = []
+        for name, value in sorted(given.items()):
+            if value:
+                words += [f"--{name.replace('_', '-')}", str(value)]
+        return words
 
 
 def _object_store(options: Mapping[str, Any]) -> dict[str, Any]:

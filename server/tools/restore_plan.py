@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Final
@@ -21,7 +21,7 @@ from metadata.tenants import (
 )
 from metadata.users import decode_user
 from tenants.kafka_replicas import effective_ack_quorum
-from tenants.policies import TopicPolicies
+from tenants.policies import EXPIRY_SUSPENDED, Level, TopicPolicies, checked_from_store
 
 _QUORUMS: Final = ("ack_quorum", "write_quorum", "ensemble_size")
 """In ascending order of their values."""
@@ -46,6 +46,9 @@ class Target:
     has_object_store: bool = False
     lower_quorums: bool = False
     keep_peers: bool | None = None
+    suspend_expiry: bool = False
+    damaged_topics: Sequence[str] = ()
+    """The topics that may lack subscriptions, for which they must keep their messages."""
 
 
 class RestorePlan:
@@ -65,12 +68,14 @@ class RestorePlan:
             self._levels[path] = dict(decode(nodes[path]).policies)
         before = {path: dict(policies) for path, policies in self._levels.items()}
         self._quorums: dict[str, Quorums] = {}
+        self._policies: dict[frozenset[tuple[str, object]], TopicPolicies] = {}
         self._choose_peers()
         self._add_own_policies()
         self._fit_quorums()
         self._note_other_needs()
+        self._suspend_expiry()
         for path, policies in self._levels.items():
-            if policies != before[path] or (path == paths.CLUSTER_POLICIES and target.policies):
+            if policies != before.get(path) or (path == paths.CLUSTER_POLICIES and target.policies):
                 self.nodes[path] = _with_policies(path, nodes.get(path), policies)
 
     def quorums_of(self, topic: str) -> Quorums:
@@ -83,6 +88,36 @@ class RestorePlan:
                 *(found[name] for name in _QUORUMS), stored_factor, found.get("kafka_configs", "")
             )
         return self._quorums[topic]
+
+    def policies_of(self, topic: str) -> TopicPolicies:
+        """Return the policies of a topic or a partition, except for its quorums."""
+        path = paths.topic_policies(TopicName.parse(topic).base.full)
+        stored = self._inherited(path) | self._levels.get(path, {})
+        changes = checked_from_store(
+            {name: value for name, value in stored.items() if name not in _QUORUMS}, Level.CLUSTER
+        )
+        if (key := frozenset(changes.items())) not in self._policies:
+            self._policies[key] = self._target.defaults.overlay(changes)
+        return self._policies[key]
+
+    @property
+    def is_expiry_suspended(self) -> bool:
+        """Whether expiry is suspended for the whole cluster."""
+        return bool(self._levels[paths.CLUSTER_POLICIES].get(EXPIRY_SUSPENDED))
+
+    def _suspend_expiry(self) -> None:
+        if self._target.suspend_expiry or self._target.policies.get(EXPIRY_SUSPENDED):
+            for policies in self._levels.values():
+                if policies.get(EXPIRY_SUSPENDED) is False:
+                    del policies[EXPIRY_SUSPENDED]
+            self._levels[paths.CLUSTER_POLICIES][EXPIRY_SUSPENDED] = True
+        if self.is_expiry_suspended:
+            self.notes.append(
+                "Expiry is suspended, so no space is freed. To resume it:"
+                f" magnetar admin policies set {EXPIRY_SUSPENDED}= --cluster"
+            )
+        for topic in self._target.damaged_topics:
+            self._levels.setdefault(paths.topic_policies(topic), {})[EXPIRY_SUSPENDED] = True
 
     def _inherited(self, path: str) -> Policies:
         found = {name: getattr(self._target.defaults, name) for name in _QUORUMS}
@@ -117,7 +152,8 @@ class RestorePlan:
         """The target's quorums describe its bookies. Its other policies could delete messages."""
         policies, own = self._levels[paths.CLUSTER_POLICIES], self._target.policies
         for name, value in own.items():
-            if name not in _QUORUMS and value != policies.get(name) and not self._target.is_resumed:
+            is_harmless = name in (*_QUORUMS, EXPIRY_SUSPENDED)
+            if not is_harmless and value != policies.get(name) and not self._target.is_resumed:
                 raise ResourceExists(
                     f"the target has the policy {name}={value}, which differs from the backup;"
                     " restore into a cluster without it, and set it afterwards"
@@ -246,5 +282,10 @@ def _named(changed: list[str]) -> str:
             return f"namespace {parts[2]}/{parts[3]}"
         return f"topic {parts[3]}/{parts[4]}/{parts[6]}" if parts[3:] else "the cluster"
 
-    more = f" and {len(changed) - MAX_NAMED:,} more" if changed[MAX_NAMED:] else ""
-    return ", ".join(map(name, changed[:MAX_NAMED])) + more
+    return listed([*map(name, changed)])
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first few names, and the number of the others."""
+    more = f" and {len(names) - MAX_NAMED:,} more" if names[MAX_NAMED:] else ""
+    return ", ".join(names[:MAX_NAMED]) + more

@@ -8,8 +8,9 @@ from dataclasses import replace
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
 from ledger.backup.repository import BackupRepository
-from ledger.backup.restore import Restore, RestoreTarget, Retries
+from ledger.backup.restore import Restore, RestoreTarget
 from ledger.backup.restore_checks import read_restorable
+from ledger.backup.restore_reader import Retries
 from ledger.driver import LedgerStore
 from ledger.offload.store import OffloadStore
 from ledger.quorum import Quorums

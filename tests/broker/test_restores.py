@@ -74,7 +74,7 @@ async def test_a_refused_restore_changes_nothing(store, target):
 
 
 async def test_faults_of_the_store_and_the_bookies_are_retried(store, target, monkeypatch):
-    monkeypatch.setattr("ledger.backup.restore.FIRST_DELAY_S", 0.001)
+    monkeypatch.setattr("ledger.backup.restore_reader.FIRST_DELAY_S", 0.001)
     reads, bookies = count(), target.ground.bookies
 
     def faulty(key, content):

@@ -266,6 +266,19 @@ CATALOG = (
         symptom="the group rollout of .* lacks",
     ),
     Mutant(
+        "restored_topic_loses_its_ledgers",
+        "B7: the end of a restore deletes the listed ledgers although the topic was created",
+        (
+            Change(
+                "broker/service/restoring/publication.py",
+                "if not is_created and ledger_id not in used:",
+                "if True:",
+            ),
+        ),
+        sites=1,
+        symptom="LedgerNotFound|of the restored topic lacks",
+    ),
+    Mutant(
         "objects_outlive_their_ledgers",
         "O3: the objects of a deleted topic, and of trimmed ledgers, stay in the store",
         (

@@ -23,6 +23,7 @@ from broker.cluster.catalog.topic_pattern import TopicPattern
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
+    ConnectionFailed,
     InvalidArgument,
     MetadataError,
     NotFound,
@@ -127,6 +128,8 @@ class TopicCatalog:
         self._resolver = resolver
         self._clock = clock
         self._counts = TopicCounts(clock)
+        self.restoring = ""
+        """The name of the topic that is being restored. Clients wait, and do not create it."""
 
     async def obtain(self, name: TopicName, *, must_exist: bool = False) -> AnyTopicRecord:
         """Return the topic's record, creating a missing topic if the namespace's policy allows.
@@ -135,6 +138,8 @@ class TopicCatalog:
         still created on first use. Raises TopicNotFound if the topic does not exist and is not
         created, or if the partition number is out of range.
         """
+        if self.restoring:
+            await self._refuse_if_restoring(name)
         try:
             return await self._partitioned.read(name.full)
         except NotFound:
@@ -403,9 +408,14 @@ class TopicCatalog:
         except NotFound:
             raise TopicNotFound(f"{name.full} does not exist") from None
 
+    async def _refuse_if_restoring(self, name: TopicName) -> None:
+        if name.base.full == self.restoring and await self.find(name.base) is None:
+            raise ConnectionFailed(f"{name.base.full} is being restored from a backup; try again")
+
     async def _create(
         self, name: TopicName, partitions: int, properties: Mapping[str, str]
     ) -> None:
+        await self._refuse_if_restoring(name)
         now_ms, pairs = self._clock.wall_ms(), tuple(sorted(properties.items()))
         async with self.within_topic_limit(name, partitions):
             if partitions:

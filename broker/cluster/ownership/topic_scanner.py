@@ -233,7 +233,7 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
     was unloaded.
     """
     dues_ms: list[int] = []
-    if not record.ledgers:
+    if not record.ledgers or policies.expiry_suspended:
         return dues_ms
     oldest = record.ledgers[0]
     since_ms = oldest.last_append_ms or oldest.closed_ms
@@ -277,7 +277,7 @@ def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: in
             yield oldest_ms + lag_ms if oldest_ms else now_ms
         if run is not None and record.compaction.erased_below < run.horizon:
             yield run.compacted_ms
-    if run is not None and policies.expires_compacted:
+    if run is not None and policies.expires_compacted and not policies.expiry_suspended:
         if UNLIMITED < policies.retention_bytes < run.size_bytes:
             yield run.compacted_ms
         if (age_ms := expiry_ms(policies)) != math.inf:

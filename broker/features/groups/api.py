@@ -262,3 +262,5 @@ class MirroredOffset(NamedTuple):
     is_translated: bool = False
     replaces: int | None = None
     """In a proposal, the committed offset that the partition knows. `time_ms` is that commit's."""
+    restored_metadata: str | None = None
+    """It is set for a commit on its way from a backup to the coordinator."""

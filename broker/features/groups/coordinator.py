@@ -60,6 +60,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.levels import CONVERTED_GROUPS, REPLICATED_GROUPS
+from tenants.policies import TopicPolicies
 
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
@@ -92,6 +93,7 @@ class CoordinatorHost(Protocol):
     """The members of `Topic` that `Coordinator` uses."""
 
     log: TopicLog
+    policies: TopicPolicies
 
     def refuse_if_closing(self) -> None: ...
 
@@ -454,6 +456,15 @@ class Coordinator:
             source=Source.CLIENT_AFTER_PEER if has_moved else Source.CLIENT,
         )
 
+    async def restore(self, name: str, commit: Commit) -> None:
+        """Durably store a backup's offset for a topic that is about to be restored."""
+        self._check_request(name)
+        before = self._store.latest(name, commit.partition)
+        if before is not None and before.topic_created_ms == commit.topic_created_ms:
+            await self._host.write_checkpoint()  # a repeated request must not undo a later commit
+        else:
+            await done(partial(self._write, self._committed(name, [commit])))
+
     def adopt(self, partition: str, proposal: MirroredOffset) -> None:
         """Store an offset or a deletion from another cluster, unless clients here have priority.
 
@@ -591,7 +602,7 @@ class Coordinator:
 
         A group that last ran in another cluster expires there (K12).
         """
-        if self._clock.monotonic_s() < self._next_expiry_s:
+        if self._clock.monotonic_s() < self._next_expiry_s or self._host.policies.expiry_suspended:
             return
         self._next_expiry_s = self._clock.monotonic_s() + EXPIRY_INTERVAL_S
         for name in sorted(self._store.names - {*self._groups}):

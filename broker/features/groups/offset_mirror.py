@@ -27,7 +27,7 @@ from broker.features.groups.feature import Groups
 from broker.features.groups.offsets_topic import OffsetsTopic
 from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
-from magnetar.errors import MagnetarError, TopicNotFound
+from magnetar.errors import MagnetarError, OperationTimeout, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
@@ -35,6 +35,7 @@ from metadata.brokers import BrokerRegistration
 INTERVAL_S: Final = 1.0
 TIMEOUT_S: Final = 5.0
 OFFSETS_PER_CALL: Final = 200
+RESTORE_ATTEMPTS: Final = 30
 
 SendOffsets = Callable[[BrokerRegistration, Sequence[MirroredOffset]], Awaitable[Sequence[int]]]
 """Calls `OffsetMirror.receive` at another broker."""
@@ -77,6 +78,21 @@ class OffsetMirror:
             with acting_as(SYSTEM):
                 await self._mirror_all()
                 await self._propose()
+
+    async def restore(self, offsets: Sequence[MirroredOffset]) -> None:
+        """Store a backup's offsets at their coordinators. Raises OperationTimeout."""
+        for _ in range(RESTORE_ATTEMPTS):
+            by_coordinator: dict[str, list[MirroredOffset]] = {}
+            for offset in offsets:
+                name = await self._leaders.coordinator_topic(_groups_topic(offset))
+                by_coordinator.setdefault(name.full, []).append(offset)
+            stored = {*await self._deliver(by_coordinator)}
+            if not (offsets := [offset for offset in offsets if offset not in stored]):
+                return
+            await self._clock.sleep(INTERVAL_S)
+        raise OperationTimeout(
+            f"the coordinator of group {offsets[0].group!r} did not store its offsets; try again"
+        )
 
     async def _propose(self) -> None:
         by_coordinator: dict[str, list[MirroredOffset]] = {}
@@ -156,6 +172,11 @@ class OffsetMirror:
 
     async def _store(self, offset: MirroredOffset) -> None:
         name = TopicName.parse(offset.topic)
+        if (metadata := offset.restored_metadata) is not None:
+            groups = (await self._leaders.open_hidden(_groups_topic(offset))).features.open(Groups)
+            commit = Commit(name.local, offset.topic_created_ms, offset.offset, metadata)
+            await groups.open_coordinator().restore(offset.group, commit)
+            return
         if offset.replaces is not None:
             groups = (await self._leaders.open_hidden(_groups_topic(offset))).features.open(Groups)
             groups.open_coordinator().adopt(name.local, offset)

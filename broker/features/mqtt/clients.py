@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from broker.api.refusal import Refusal
-from broker.features.mqtt.context import MqttContext
+from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Connect, Event
 from broker.features.mqtt.publishing.intake import Intake
@@ -49,6 +49,9 @@ _FAULTS: Final = (
 """The reasons for which a broker closes the connection of a faulty client."""
 _NEEDS_NO_SESSION: Final = (Event.CONNECT, Event.RESUME, *_ADMINISTERED)
 
+SUSPENDED_CHECK_S: Final = 60.0
+"""How often an expired session checks whether expiry is still suspended."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -60,6 +63,7 @@ class Clients:
 
     def __init__(
         self,
+        host: MqttHost,
         store: MqttStore,
         context: MqttContext,
         journal: Journal,
@@ -67,6 +71,7 @@ class Clients:
         intake: Intake,
         commit: Callable[[], None],
     ) -> None:
+        self._host = host
         self._store = store
         self._limits = context.limits
         self._clock = context.clock
@@ -375,6 +380,9 @@ class Clients:
             self._timers[session] = loop.call_later(left_ms / 1000, self._on_timer, session)
         elif opened.will:
             self._publishes.publish_will(session, partial(self._will_stored, session))
+        elif wait_s and self._host.policies.expiry_suspended:
+            loop = asyncio.get_running_loop()
+            self._timers[session] = loop.call_later(SUSPENDED_CHECK_S, self._on_timer, session)
         else:
             self._counters.expired_sessions += session.is_persistent
             self._store.traffic.expired_sessions += session.is_persistent

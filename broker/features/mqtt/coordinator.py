@@ -55,7 +55,7 @@ class MqttCoordinator:
         self._routing = Routing(host, store, context, journal, delivery)
         self.retained = retained = RetainedStorage(host, store, context, journal)
         self.intake = Intake(host, context, self._report)
-        self.clients = Clients(store, context, journal, delivery, self.intake, self.commit)
+        self.clients = Clients(host, store, context, journal, delivery, self.intake, self.commit)
         self.links: dict[BrokerLink, None] = {}
         self._admin_calls: set[OnDone] = set()
         """Each fails if the topic closes first."""

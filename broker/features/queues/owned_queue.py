@@ -213,6 +213,7 @@ class OwnedQueue:
         policies = replace(
             base,
             message_ttl_ms=min(ttls_ms, default=0),
+            expiry_suspended=base.expiry_suspended and not queue.holds_delayed,
             dead_letter_expired=base.dead_letter_expired or may_have_exchange,
             priority_dispatch=base.priority_dispatch or bool(rules.max_priority),
             **unacknowledged_limits(base),
@@ -448,6 +449,8 @@ class OwnedQueue:
         """Return the time until the next scan. Without dead letters, maintenance is soon enough."""
         if self.rules.dead_letter_exchange is None:
             return None
+        if self.subscription.policies.expiry_suspended and self.subscription.backlog_messages:
+            return RETRY_S  # the queue stays loaded, to forward its dead letters afterwards
         due_ms = await self.subscription.backlog_expiry.run_now()
         return None if due_ms is None else max(due_ms - self.clock.wall_ms(), 0) / 1000
 
@@ -463,6 +466,9 @@ class OwnedQueue:
             limits_s.append(RETURN_S)
         if not (limits_s or self._is_deleting):
             return None
+        if self.host.policies.expiry_suspended and not self._is_deleting:
+            self._unused_since_s = now_s
+            return RETRY_S
         if self._is_deleting or (left_s := self._unused_since_s + min(limits_s) - now_s) <= 0:
             await self.delete_if_unused()
             return RETRY_S

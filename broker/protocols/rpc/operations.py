@@ -202,5 +202,7 @@ OPERATIONS: Final[Mapping[str, str]] = {
     "GetBackupStatus": "backups.list",
     "CancelBackup": "backups.cancel",
     "ListBackups": "backups.list",
+    "RestoreTopic": "backups.restore",
+    "GetRestoreStatus": "backups.list",
     "StepBackup": "topics.operate",
 }

@@ -54,10 +54,11 @@ from broker.service.administration.transactions.half_messages import RoutedHalfM
 from broker.service.administration.transactions.routed import TransactionAdministration
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
+from broker.service.restoring.runner import TopicRestores
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.tls import TlsSettings
-from metadata.levels import MQTT_EXCHANGE, TIMED_COMPACTION
+from metadata.levels import MQTT_EXCHANGE, SUSPENDED_EXPIRY, TIMED_COMPACTION
 from metadata.store import MetadataStore
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
@@ -66,7 +67,7 @@ from tenants.labels import LabelAdministration
 from tenants.members import ClusterMembers
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
-from tenants.policies import TopicPolicies
+from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
 from tenants.policy_view import PolicyView
 from tenants.secret_cipher import SecretCipher
 from tenants.users import UserAdministration
@@ -106,6 +107,8 @@ def administration_of(
     topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing, groups)
     broker.topic_subscriptions.subscribe = subscribing.join
     broker.spawn(operations.resume_forever(), "unfinished operations")
+    restores = TopicRestores(broker, store)
+    broker.spawn(restores.run(), "topic restores")
 
     async def resume_deletion(topic: str) -> None:
         with acting_as(SYSTEM):
@@ -123,6 +126,11 @@ def administration_of(
             raise NotSupported(
                 "cannot set a minimum compaction lag during an upgrade, because older brokers would"
                 " ignore it; try again ten minutes after all brokers were upgraded"
+            )
+        if EXPIRY_SUSPENDED in names and broker.parts.site.level() < SUSPENDED_EXPIRY:
+            raise NotSupported(
+                "cannot suspend expiry during an upgrade, because older brokers would ignore that;"
+                " try again ten minutes after all brokers were upgraded"
             )
         if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
             raise NotSupported(
@@ -201,7 +209,7 @@ def administration_of(
             broker.parts.offloading.store if broker.parts.offloading else None,
             broker.spawn,
         ),
-        BackupAdministration(broker),
+        BackupAdministration(broker, restores),
         broker.balancer,
         subscribing,
         Patterns(store, broker.topic_subscriptions, clock),

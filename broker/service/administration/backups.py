@@ -1,4 +1,4 @@
-"""Starts, shows and cancels backups. Any broker can run these operations."""
+"""Starts, shows and cancels backups, and restores topics. Any broker can run these operations."""
 
 from __future__ import annotations
 
@@ -6,17 +6,21 @@ from dataclasses import asdict
 
 from broker.access.context import require_principal
 from broker.service.broker import Broker
+from broker.service.restoring.plan import Request
+from broker.service.restoring.runner import TopicRestores
 from ledger.backup.participant import CutRequest, CutResponse
-from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus
+from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
+from magnetar.topic import TopicName
 from metadata.backups import BackupProgress
 
 
 class BackupAdministration:
     """The operations of `magnetar.admin.backups.Backups`, and this broker's part in a cut."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, restores: TopicRestores) -> None:
+        self._restores = restores
         self._access = broker.access
         self._runner = broker.parts.backups
         self._participant = broker.parts.cut_participant
@@ -40,6 +44,28 @@ class BackupAdministration:
         repository = self._runner.repository()
         listing = await repository.list(await self._runner.series())
         return listing.described(repository.objects.location)
+
+    async def restore_topic(
+        self,
+        topic: str,
+        *,
+        backup_id: str = "",
+        new_topic: str = "",
+        suspend_expiry: bool = False,
+        skip_damaged: bool = False,
+    ) -> TopicRestore:
+        """Start to restore a topic at this broker."""
+        request = Request(
+            source=TopicName.parse(topic),
+            target=TopicName.parse(new_topic or topic),
+            backup_id=backup_id,
+            suspend_expiry=suspend_expiry,
+            skip_damaged=skip_damaged,
+        )
+        return await self._restores.start(request)
+
+    async def restore_status(self) -> TopicRestore:
+        return await self._restores.status()
 
     async def step(self, request: CutRequest) -> CutResponse:
         """Do a step of another broker's cut. Any other caller would take its changes away."""

@@ -8,6 +8,7 @@ from typing import Final
 
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
+from broker.service.administration import suspended_expiry
 from broker.service.administration.cluster_view import ClusterUsage, ClusterView
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.local_inspection import MAX_SUSPECTS
@@ -34,6 +35,7 @@ from broker.service.doctor.findings import LAGGING_S, NOTE, Code, counted, short
 from broker.service.doctor.server_rules import Servers, not_checked
 from broker.service.monitoring.usage import base_name
 from broker.topic.replication.replicator import connecting_to
+from ledger.reader import LOST
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
 from magnetar.errors import InvalidArgument, MagnetarError, MetadataError, TopicNotFound
@@ -164,8 +166,10 @@ class Diagnosis:
             async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 if not topic and of_all:
                     await self._outdated.add_all(found)
-                elif topic and (one := await self._outdated.of_topic(TopicName.parse(topic).base)):
-                    found.append(one)
+                elif topic:
+                    name = TopicName.parse(topic).base
+                    suspended = await suspended_expiry.of_topic(self._broker, name, inherited=True)
+                    found += filter(None, [suspended, await self._outdated.of_topic(name)])
         except (TimeoutError, MagnetarError) as error:
             # The policies that were read are cached, so the next diagnosis gets further.
             found.append(not_checked("some topics' configs", str(error) or "timeout", NOTE))
@@ -188,6 +192,8 @@ class Diagnosis:
                 stats = await self._topics.stats(topic)
         except (TopicNotFound, InvalidArgument):
             raise
+        except LOST as error:
+            return [topic_rules.damaged(TopicName.parse(topic).full, str(error))]
         except (TimeoutError, MagnetarError) as error:
             reason = str(error) or f"no response within {TOPIC_TIMEOUT_S:g} s"
             return [topic_rules.unavailable(TopicName.parse(topic).full, reason)]

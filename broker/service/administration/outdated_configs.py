@@ -8,6 +8,7 @@ from typing import Final
 
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
+from broker.service.administration import suspended_expiry
 from broker.service.broker import Broker
 from broker.service.doctor.topic_rules import outdated_configs
 from magnetar.admin.inspection_values import Finding
@@ -29,13 +30,20 @@ class OutdatedConfigs:
         self._store = store
 
     async def add_all(self, found: list[Finding]) -> None:
-        """Append a finding for each such topic that the caller may see."""
+        """Append the findings that the caller may see: of such topics, and of suspended expiry."""
+        broker = self._broker
+        found += filter(None, [await suspended_expiry.of_cluster(broker)])
         for tenant in await TenantRepository(self._store).list():
             for namespace in await NamespaceRepository(self._store).list(tenant):
+                if finding := await suspended_expiry.of_namespace(broker, tenant, namespace):
+                    found.append(finding)
                 names = await PolicyRepository(self._store).topics(tenant, namespace)
                 for start in range(0, len(names), READS_AT_ONCE):
-                    some = map(TopicName.parse, names[start : start + READS_AT_ONCE])
+                    some = [*map(TopicName.parse, names[start : start + READS_AT_ONCE])]
                     found += filter(None, await asyncio.gather(*map(self.of_topic, some)))
+                    found += filter(
+                        None, [await suspended_expiry.of_topic(broker, name) for name in some]
+                    )
 
     async def of_topic(self, name: TopicName) -> Finding | None:
         broker = self._broker

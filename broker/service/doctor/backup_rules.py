@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from broker.service.doctor.findings import WARNING, Code, duration, magnetar
+from broker.service.doctor.findings import WARNING, Code, duration, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
 from metadata.backups import BackupsRecord, BackupState
 
@@ -52,3 +52,25 @@ def of_backups(record: BackupsRecord, now_ms: int) -> Iterator[Finding]:
             "remove the cause, and back up again",
             magnetar("fsck" if latest.lost_ledgers else "backup status"),
         )
+
+
+def expiry_suspended(*, namespace: str = "", topic: str = "") -> Finding:
+    """Report that the policy is set for a topic, for a namespace, or else for the cluster."""
+    resume = "admin policies set expiry_suspended="
+    scope = "the cluster"
+    command = magnetar(f"{resume} --cluster")
+    if topic:
+        scope = short_name(topic)
+        command = magnetar(resume, topic=scope)
+    elif namespace:
+        scope = f"namespace {namespace}"
+        command = magnetar(resume, namespace=namespace)
+    return Finding(
+        WARNING,
+        Code.EXPIRY_SUSPENDED,
+        f"expiry is suspended for {scope}",
+        "not even acknowledged messages are deleted, so the disks fill up",
+        "read the old messages or lengthen their retention, and then resume expiry",
+        command,
+        topic,
+    )

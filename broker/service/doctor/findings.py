@@ -84,6 +84,7 @@ class Code(StrEnum):
     OBJECTS_NOT_TAKEN_OVER = auto()
     BACKUP_FAILED = auto()
     BACKUP_SLOW = auto()
+    EXPIRY_SUSPENDED = auto()
     BROKER_DRAINING = auto()
     NOT_CHECKED = auto()
     PARTITIONS_DRAINING = auto()

@@ -22,6 +22,7 @@ from broker.service.doctor.transaction_rules import OpenTransactions
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
+from magnetar.topic import TopicName
 
 UNLOADABLE: Final = "unloadable"
 MQTT_KEPT_BYTES: Final = 1 << 20
@@ -289,6 +290,22 @@ def without_figures(first: str, count: int) -> Finding:
         "examine each by its name; the console marks them as `figures incomplete`",
         magnetar("doctor", name),
         first,
+    )
+
+
+def damaged(topic: str, reason: str) -> Finding:
+    return Finding(
+        CRITICAL,
+        Code.TOPIC_UNAVAILABLE,
+        f"{short_name(topic)} cannot be loaded: {reason}",
+        "its producers and consumers wait",
+        "a ledger that it needs is lost; if no bookie can bring it back, run `magnetar backup`, and"
+        " restore the topic's intact messages under another name",
+        magnetar(
+            "backup restore-topic --skip-damaged --as NEW_NAME",
+            short_name(TopicName.parse(topic).base.full),
+        ),
+        topic,
     )
 
 

@@ -130,7 +130,7 @@ class Expiry:
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
         """Return a bitmap of the messages in `mask` that had expired when this turn began."""
         common_ms = self._ttl_ms if self.ttl_ms_at is None else self._common_ttl_ms(entry)
-        if not (common_ms or entry.expires):
+        if not (common_ms or entry.expires) or self._host.policies.expiry_suspended:
             return 0
         age_ms = self._now_ms - self.start_ms(entry)
         mask &= ~self._host.counts.pending_in(entry.first_ordinal)  # a commit may acknowledge them

@@ -267,6 +267,8 @@ class BacklogQuota:
                 _log.info("%s: the backlog is within its quota again", self._host.name)
         if held and not self._held:
             self._host.release_producers()
+        if self._host.policies.expiry_suspended:
+            return
         if self._over and policy is BacklogQuotaPolicy.EVICT_OLDEST and self._evicting is None:
             self._evicting = asyncio.get_running_loop().create_task(self._evict())
             self._evicting.add_done_callback(self._evicted)

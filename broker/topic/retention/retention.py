@@ -86,7 +86,8 @@ class Retention:
         # A seek may have rewound a subscription in the meantime.
         if gone and holds.log_kept_from() >= consumed:
             await self._delete(gone)
-        await self._host.compactor.expire_below(holds.kept_from())
+        if not self._host.policies.expiry_suspended:
+            await self._host.compactor.expire_below(holds.kept_from())
 
     async def _unretained(self, consumed: int) -> list[LedgerInfo]:
         deletable = await self.deletable(consumed)
@@ -173,6 +174,8 @@ class Retention:
     def _exceeds(self, age_ms: int, size_bytes: int) -> bool:
         """Return whether messages of this age and size exceed the retention time or size."""
         policies = self._host.policies
+        if policies.expiry_suspended:
+            return False
         return age_ms >= policies.retention_ms or UNLIMITED < policies.retention_bytes < size_bytes
 
     # --- trimming
@@ -205,6 +208,8 @@ class Retention:
     async def count_unretained(self, deletable: Sequence[LedgerInfo], consumed: int) -> int:
         """Return how many of the oldest consumed ledgers are beyond the retention time or size."""
         policies, log = self._host.policies, self._log.managed
+        if policies.expiry_suspended:
+            return 0
         now_ms, kept, later_bytes = self._clock.wall_ms(), 0, 0
         if (written := self.open_ledger()) is not None:
             later_bytes = self._log.index.bytes_consumed(written, consumed)

@@ -178,6 +178,8 @@ def _holder(topic: Topic, hold: holds.Hold) -> Holder:
 
 def _retention(topic: Topic, info: LedgerInfo) -> Holder:
     policies = topic.policies
+    if policies.expiry_suspended:
+        return Holder(Reason.RETENTION_FOR_EVER, "the policy expiry_suspended keeps it")
     if policies.retention_ms == math.inf:
         limit = policies.retention_bytes
         text = (

@@ -70,6 +70,10 @@ class BacklogExpiry:
         Read errors propagate, and the next scan tries again.
         """
         host = self._host
+        if host.policies.expiry_suspended:
+            self._quiet_until_ms = 0
+            self._unfinished = False
+            return
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
         waiting = host.backlog_messages - self._in_flight.messages
         if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:

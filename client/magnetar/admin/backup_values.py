@@ -104,3 +104,41 @@ class BackupList:
     location: str
     backups: tuple[StoredBackup, ...]
     unreadable: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicRestore:
+    """The progress or the result of restoring one topic.
+
+    Attributes:
+        topic: The topic's name in the backup.
+        new_topic: The name under which it is restored.
+        backup_id: The backup that is read.
+        moment_ms: The time that the backup stands for.
+        started_ms: When the restore began. It is higher for each restore of a cluster.
+        state: `running`, and finally `complete` or `failed`. A failed restore leaves no topic.
+        partitions: The number of partitions, or 0.
+        size_bytes: The topic's size in the backup.
+        copied_ledgers: The number of ledgers that are written.
+        notes: What the operator should know, such as what expires at once.
+        losses: The damaged parts that were skipped.
+        error: Why it failed.
+    """
+
+    topic: str
+    new_topic: str
+    backup_id: str
+    moment_ms: int
+    started_ms: int
+    state: str
+    partitions: int
+    size_bytes: int
+    copied_ledgers: int
+    notes: tuple[str, ...]
+    losses: tuple[str, ...]
+    error: str
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether it is complete or has failed."""
+        return self.state in ("complete", "failed")

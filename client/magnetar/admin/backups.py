@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus
+from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 from magnetar.admin.codec import read
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
@@ -12,7 +12,7 @@ MAX_KEEP = 1_000_000
 
 
 class Backups:
-    """Starts, shows and cancels backups, as `client.admin.backups`. It needs a superuser."""
+    """Makes backups and restores topics, as `client.admin.backups`. It needs a superuser."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -76,6 +76,60 @@ class Backups:
         request = pb.BackupsRequest()
         reply = await invoke(self._transport, "ListBackups", request, pb.ListBackupsReply)
         return read(BackupList, reply)
+
+    async def restore_topic(
+        self,
+        topic: str,
+        *,
+        backup_id: str = "",
+        new_topic: str = "",
+        suspend_expiry: bool = False,
+        skip_damaged: bool = False,
+    ) -> TopicRestore:
+        """Start to restore one topic with its positions. Follow it with `restore_status`.
+
+        Args:
+            topic: The topic's name in the backup.
+            backup_id: A backup in the brokers' store. Empty means this cluster's newest backup
+                that has the topic.
+            new_topic: The name under which to restore it. Empty means the same name.
+            suspend_expiry: Set the topic's policy `expiry_suspended`, so that old messages stay.
+            skip_damaged: Restore the intact parts of a damaged backup, instead of failing.
+
+        Returns:
+            The restore, which has just begun.
+
+        Raises:
+            InvalidArgument: A name is not that of a whole persistent topic, or the topic would
+                exceed a limit.
+            NotSupported: The broker has no store, the new topic would be replicated, or the
+                cluster is being upgraded.
+            ResourceExists: A topic has the new name.
+            ResourceInUse: Another topic is being restored.
+            ResourceNotFound: No such backup has the topic.
+        """
+        request = pb.RestoreTopicRequest(
+            source=topic,
+            backup_id=backup_id,
+            new_topic=new_topic,
+            suspend_expiry=suspend_expiry,
+            skip_damaged=skip_damaged,
+        )
+        reply = await invoke(self._transport, "RestoreTopic", request, pb.TopicRestoreReply)
+        return read(TopicRestore, reply.restore)
+
+    async def restore_status(self) -> TopicRestore:
+        """Get the progress or the result of the last restore of a topic.
+
+        Returns:
+            The restore that was started last, at any broker.
+
+        Raises:
+            ResourceNotFound: No topic was restored.
+        """
+        request = pb.BackupsRequest()
+        reply = await invoke(self._transport, "GetRestoreStatus", request, pb.TopicRestoreReply)
+        return read(TopicRestore, reply.restore)
 
 
 def check_keep(keep: int) -> None:

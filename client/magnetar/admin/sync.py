@@ -324,6 +324,8 @@ class Backups(_Blocking[AsyncBackups]):
     """The blocking version of `magnetar.admin.backups.Backups`."""
 
     start = _blocking(AsyncBackups.start)
+    restore_topic = _blocking(AsyncBackups.restore_topic)
+    restore_status = _blocking(AsyncBackups.restore_status)
     status = _blocking(AsyncBackups.status)
     cancel = _blocking(AsyncBackups.cancel)
     list = _blocking(AsyncBackups.list)

@@ -57,6 +57,7 @@ READS = frozenset(
         "ListUnclaimed",
         "GetBackupStatus",
         "ListBackups",
+        "GetRestoreStatus",
         "WhySpace",
         "ListScheduled",
         "CountScheduled",

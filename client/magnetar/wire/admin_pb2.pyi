@@ -7765,6 +7765,7 @@ class MirroredOffset(_message.Message):
     RESET_MS_FIELD_NUMBER: _builtins.int
     IS_TRANSLATED_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
+    RESTORED_METADATA_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The full name of a partition or plain topic."""
     topic_created_ms: _builtins.int
@@ -7783,6 +7784,8 @@ class MirroredOffset(_message.Message):
     """Set if the partition proposes a translated offset to the group's coordinator: the committed
     offset that the partition knows, or -1. `time_ms` is then the time of that commit.
     """
+    restored_metadata: _builtins.str
+    """Set if the group's coordinator is to store a restored topic's offset: the commit's metadata."""
     def __init__(
         self,
         *,
@@ -7795,14 +7798,20 @@ class MirroredOffset(_message.Message):
         reset_ms: _builtins.int = ...,
         is_translated: _builtins.bool = ...,
         replaces: _builtins.int | None = ...,
+        restored_metadata: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "replaces", b"replaces"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "replaces", b"replaces", "restored_metadata", b"restored_metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "replaces", b"replaces", "reset_ms", b"reset_ms", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replaces", b"_replaces", "_restored_metadata", b"_restored_metadata", "first_new_ledger_id", b"first_new_ledger_id", "group", b"group", "is_translated", b"is_translated", "offset", b"offset", "replaces", b"replaces", "reset_ms", b"reset_ms", "restored_metadata", b"restored_metadata", "time_ms", b"time_ms", "topic", b"topic", "topic_created_ms", b"topic_created_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replaces: _TypeAlias = _typing.Literal["replaces"]  # noqa: Y015
     _WhichOneofArgType__replaces: _TypeAlias = _typing.Literal["_replaces", b"_replaces"]  # noqa: Y015
+    _WhichOneofReturnType__restored_metadata: _TypeAlias = _typing.Literal["restored_metadata"]  # noqa: Y015
+    _WhichOneofArgType__restored_metadata: _TypeAlias = _typing.Literal["_restored_metadata", b"_restored_metadata"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__replaces) -> _WhichOneofReturnType__replaces | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__restored_metadata) -> _WhichOneofReturnType__restored_metadata | None: ...
 
 Global___MirroredOffset: _TypeAlias = MirroredOffset  # noqa: Y015
 
@@ -9498,6 +9507,119 @@ class StoredBackup(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StoredBackup: _TypeAlias = StoredBackup  # noqa: Y015
+
+@_typing.final
+class RestoreTopicRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    NEW_TOPIC_FIELD_NUMBER: _builtins.int
+    SUSPEND_EXPIRY_FIELD_NUMBER: _builtins.int
+    SKIP_DAMAGED_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
+    """The topic's name in the backup."""
+    backup_id: _builtins.str
+    """Empty means the cluster's newest backup that has the topic."""
+    new_topic: _builtins.str
+    """Empty means the same name."""
+    suspend_expiry: _builtins.bool
+    skip_damaged: _builtins.bool
+    def __init__(
+        self,
+        *,
+        source: _builtins.str = ...,
+        backup_id: _builtins.str = ...,
+        new_topic: _builtins.str = ...,
+        suspend_expiry: _builtins.bool = ...,
+        skip_damaged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "new_topic", b"new_topic", "skip_damaged", b"skip_damaged", "source", b"source", "suspend_expiry", b"suspend_expiry"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreTopicRequest: _TypeAlias = RestoreTopicRequest  # noqa: Y015
+
+@_typing.final
+class TopicRestore(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    NEW_TOPIC_FIELD_NUMBER: _builtins.int
+    BACKUP_ID_FIELD_NUMBER: _builtins.int
+    MOMENT_MS_FIELD_NUMBER: _builtins.int
+    STARTED_MS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    COPIED_LEDGERS_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    LOSSES_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    new_topic: _builtins.str
+    backup_id: _builtins.str
+    moment_ms: _builtins.int
+    started_ms: _builtins.int
+    state: _builtins.str
+    """running, complete or failed."""
+    partitions: _builtins.int
+    size_bytes: _builtins.int
+    copied_ledgers: _builtins.int
+    error: _builtins.str
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def losses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        new_topic: _builtins.str = ...,
+        backup_id: _builtins.str = ...,
+        moment_ms: _builtins.int = ...,
+        started_ms: _builtins.int = ...,
+        state: _builtins.str = ...,
+        partitions: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        copied_ledgers: _builtins.int = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+        losses: _abc.Iterable[_builtins.str] | None = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "copied_ledgers", b"copied_ledgers", "error", b"error", "losses", b"losses", "moment_ms", b"moment_ms", "new_topic", b"new_topic", "notes", b"notes", "partitions", b"partitions", "size_bytes", b"size_bytes", "started_ms", b"started_ms", "state", b"state", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicRestore: _TypeAlias = TopicRestore  # noqa: Y015
+
+@_typing.final
+class TopicRestoreReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def restore(self) -> Global___TopicRestore: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        restore: Global___TopicRestore | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "restore", b"restore"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "restore", b"restore"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicRestoreReply: _TypeAlias = TopicRestoreReply  # noqa: Y015
 
 @_typing.final
 class ListBackupsReply(_message.Message):

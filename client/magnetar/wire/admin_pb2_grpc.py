@@ -859,6 +859,16 @@ class AdminStub:
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.FromString,
                 _registered_method=True)
+        self.RestoreTopic = channel.unary_unary(
+                '/magnetar.v1.Admin/RestoreTopic',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.RestoreTopicRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.FromString,
+                _registered_method=True)
+        self.GetRestoreStatus = channel.unary_unary(
+                '/magnetar.v1.Admin/GetRestoreStatus',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.FromString,
+                _registered_method=True)
         self.StepBackup = channel.unary_unary(
                 '/magnetar.v1.Admin/StepBackup',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.StepBackupRequest.SerializeToString,
@@ -1930,6 +1940,18 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RestoreTopic(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRestoreStatus(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def StepBackup(self, request, context):
         """Between brokers: a step of a backup's cut. It must not be retried.
         """
@@ -2764,6 +2786,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListBackups,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.SerializeToString,
+            ),
+            'RestoreTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreTopic,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.RestoreTopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.SerializeToString,
+            ),
+            'GetRestoreStatus': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRestoreStatus,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.BackupsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.SerializeToString,
             ),
             'StepBackup': grpc.unary_unary_rpc_method_handler(
                     servicer.StepBackup,
@@ -7226,6 +7258,60 @@ class Admin:
             '/magnetar.v1.Admin/ListBackups',
             magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ListBackupsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/RestoreTopic',
+            magnetar_dot_wire_dot_admin__pb2.RestoreTopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRestoreStatus(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetRestoreStatus',
+            magnetar_dot_wire_dot_admin__pb2.BackupsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TopicRestoreReply.FromString,
             options,
             channel_credentials,
             insecure,

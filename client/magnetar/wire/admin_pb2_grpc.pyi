@@ -274,6 +274,8 @@ class AdminStub:
     GetBackupStatus: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]
     CancelBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelBackupRequest, _admin_pb2.BackupReply]
     ListBackups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.ListBackupsReply]
+    RestoreTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreTopicRequest, _admin_pb2.TopicRestoreReply]
+    GetRestoreStatus: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.TopicRestoreReply]
     StepBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StepBackupRequest, _admin_pb2.StepBackupReply]
     """Between brokers: a step of a backup's cut. It must not be retried."""
 
@@ -519,6 +521,8 @@ class AdminAsyncStub(AdminStub):
     GetBackupStatus: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.BackupStatusReply]  # type: ignore[assignment]
     CancelBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelBackupRequest, _admin_pb2.BackupReply]  # type: ignore[assignment]
     ListBackups: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.ListBackupsReply]  # type: ignore[assignment]
+    RestoreTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreTopicRequest, _admin_pb2.TopicRestoreReply]  # type: ignore[assignment]
+    GetRestoreStatus: _aio.UnaryUnaryMultiCallable[_admin_pb2.BackupsRequest, _admin_pb2.TopicRestoreReply]  # type: ignore[assignment]
     StepBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StepBackupRequest, _admin_pb2.StepBackupReply]  # type: ignore[assignment]
     """Between brokers: a step of a backup's cut. It must not be retried."""
 
@@ -1751,6 +1755,20 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.BackupsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ListBackupsReply, _abc.Awaitable[_admin_pb2.ListBackupsReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RestoreTopic(
+        self,
+        request: _admin_pb2.RestoreTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TopicRestoreReply, _abc.Awaitable[_admin_pb2.TopicRestoreReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetRestoreStatus(
+        self,
+        request: _admin_pb2.BackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TopicRestoreReply, _abc.Awaitable[_admin_pb2.TopicRestoreReply]]: ...
 
     @_abc_1.abstractmethod
     def StepBackup(

@@ -21,6 +21,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     refusals,
     replication,
     restoring,
+    restoring_topics,
     retaining,
     rocketmq,
     schemas,

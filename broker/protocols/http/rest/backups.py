@@ -72,6 +72,43 @@ class BackupList(Model):
     unreadable: list[str]
 
 
+class RestoreOptions(Model):
+    """By default, the topic keeps its name, and comes from the newest backup that has it."""
+
+    topic: str
+    backup_id: str = ""
+    new_topic: str = ""
+    suspend_expiry: bool = False
+    skip_damaged: bool = False
+
+
+class TopicRestore(Model):
+    """The progress or the result of restoring a topic. `losses` names skipped, damaged parts."""
+
+    topic: str
+    new_topic: str
+    backup_id: str
+    moment_ms: int
+    started_ms: int
+    state: str
+    partitions: int
+    size_bytes: int
+    copied_ledgers: int
+    notes: list[str]
+    losses: list[str]
+    error: str
+
+
+async def _restore(call: Call) -> TopicRestore:
+    return TopicRestore(
+        **asdict(await call.administration.backups.restore_topic(**dict(call.body)))
+    )
+
+
+async def _restore_status(call: Call) -> TopicRestore:
+    return TopicRestore(**asdict(await call.administration.backups.restore_status()))
+
+
 async def _list(call: Call) -> BackupList:
     return BackupList(**asdict(await call.administration.backups.list()))
 
@@ -125,5 +162,23 @@ ROUTES: Final = (
         _cancel,
         response=BackupRun,
         query=BackupChoice,
+    ),
+    Route(
+        "POST",
+        "/admin/v2/backups/restore",
+        "backups.restore",
+        "Start to restore one topic",
+        _restore,
+        response=TopicRestore,
+        body=RestoreOptions,
+        in_use=HTTPStatus.CONFLICT,
+    ),
+    Route(
+        "GET",
+        "/admin/v2/backups/restore",
+        "backups.list",
+        "Get the progress or the result of the last restore of a topic",
+        _restore_status,
+        response=TopicRestore,
     ),
 )

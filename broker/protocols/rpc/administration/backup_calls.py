@@ -33,6 +33,21 @@ class BackupCalls:
     async def ListBackups(self, _: pb.BackupsRequest, reply: pb.ListBackupsReply) -> None:
         fill(reply, await self._backups.list())
 
+    async def RestoreTopic(
+        self, request: pb.RestoreTopicRequest, reply: pb.TopicRestoreReply
+    ) -> None:
+        restore = await self._backups.restore_topic(
+            request.source,
+            backup_id=request.backup_id,
+            new_topic=request.new_topic,
+            suspend_expiry=request.suspend_expiry,
+            skip_damaged=request.skip_damaged,
+        )
+        fill(reply.restore, restore)
+
+    async def GetRestoreStatus(self, _: pb.BackupsRequest, reply: pb.TopicRestoreReply) -> None:
+        fill(reply.restore, await self._backups.restore_status())
+
     async def StepBackup(self, request: pb.StepBackupRequest, reply: pb.StepBackupReply) -> None:
         if request.step not in [*CutStep] or request.max_pause_ms > MAX_PAUSE_S * 1000:
             raise InvalidArgument(

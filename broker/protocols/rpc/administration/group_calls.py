@@ -59,6 +59,7 @@ class GroupCalls:
                 max(one.reset_ms, 0),
                 one.is_translated,
                 one.replaces if one.HasField("replaces") else None,
+                one.restored_metadata if one.HasField("restored_metadata") else None,
             )
             for one in request.offsets
         ]

@@ -14,7 +14,8 @@ They import server code only when they run.
 - `progress`: shows the progress of a long command.
 - `cluster_tools`: `fsck`, `cluster health` and `cluster decommission`.
 - `ledger_tools`: `magnetar ledger`.
-- `offline_tools`: `bookie scan`, `metadata export` and `import`, and `cluster mark-restored`.
+- `offline_tools`: `bookie scan`, `metadata export` and `import`, and two tools of `cluster`.
+- `restore_topic`: `magnetar backup restore-topic` and `restore-status`.
 - `restore`: `magnetar restore`.
 - `token`: `magnetar token`.
 - `new_key`: generates the keys that sign tokens.

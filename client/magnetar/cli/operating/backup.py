@@ -12,6 +12,7 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.backup_store import list_backups, verify
 from magnetar.cli.operating.progress import Progress
+from magnetar.cli.operating.restore_topic import restore_status, restore_topic
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, dump, record, size, when
@@ -121,6 +122,8 @@ def cancel(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -
 
 app.command("list")(list_backups)
 app.command()(verify)
+app.command()(restore_topic)
+app.command()(restore_status)
 
 
 def _followed(admin: Admin, run: BackupRun, fate: str = "goes on") -> BackupRun:

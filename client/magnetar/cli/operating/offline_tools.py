@@ -125,13 +125,35 @@ def mark_restored(
     typer.echo("recorded the restore; the topics will continue at higher offsets")
 
 
+@with_credentials
+def suspend_expiry(
+    context: typer.Context, data: StoppedFolder = None, metadata: MetadataUrl = ""
+) -> None:
+    """Suspend expiry before restored brokers start.
+
+    It sets the cluster's policy expiry_suspended, so that old messages stay.
+    """
+    load_server_packages()
+    import asyncio
+
+    from server.tools import metadata_transfer
+
+    async def run() -> None:
+        async with metadata_transfer.session(context.params) as store:
+            await metadata_transfer.suspend_expiry(store)
+
+    asyncio.run(run())
+    typer.echo("suspended; to resume: magnetar admin policies set expiry_suspended= --cluster")
+
+
 def add_offline_tools(app: typer.Typer) -> None:
-    """Register `cluster mark-restored`, `bookie scan` and the tools that begin with `metadata`.
+    """Register the tools of `cluster`, `bookie scan` and the tools that begin with `metadata`.
 
     The latter are each registered as one command with a space in its name. Real subcommands are
     not possible, because `bookie` and `metadata` are already commands that run servers.
     """
     cluster_commands.command()(mark_restored)
+    cluster_commands.command()(suspend_expiry)
     tools = {
         "bookie scan": scan,
         "metadata export": export,

@@ -61,7 +61,13 @@ def restore(
         typer.Option(
             "--skip-damaged",
             allow_from_autoenv=False,
-            help="Check every byte first, and restore all but the damaged ledgers.",
+            help="Check every byte first, and restore each damaged ledger up to its damage.",
+        ),
+    ] = False,
+    suspend_expiry: Annotated[
+        bool,
+        typer.Option(
+            "--suspend-expiry", help="Keep old messages: set the cluster's policy expiry_suspended."
         ),
     ] = False,
 ) -> None:
@@ -97,8 +103,7 @@ def restore(
     line(f"Restored backup {summary.backup_id}: the state of {when(summary.moment_ms)}.")
     for note in command.notes:
         line(note)
-    store = command.object_store.location if command.object_store else ""
-    option = f" --object-store {shlex.quote(store)}" if store else ""
+    option = "".join(f" {shlex.quote(word)}" for word in command.store_options)
     line(
         f"Start the server: magnetar standalone --data {shlex.quote(str(data))}{option}"
         if data
@@ -106,7 +111,8 @@ def restore(
     )
     lost = [one for one in manifest.ledgers if one.lost]
     for one in lost:
-        line(f"Not restored: ledger {one.ledger_id} of {one.topic} ({one.lost})")
+        part = f", from entry {one.entries} on" if one.segments else ""
+        line(f"Not restored: ledger {one.ledger_id} of {one.topic}{part} ({one.lost})")
     if lost:
         lacks = f"the backup lacks {counted(len(lost), 'ledger')}; another one may have them"
         typer.echo(f"magnetar: the restore is finished, but {lacks}", err=True)

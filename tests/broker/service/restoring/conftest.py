@@ -1,0 +1,3 @@
+from tests.broker.service.restoring.support import site
+
+__all__ = ["site"]

@@ -1,0 +1,94 @@
+"""`magnetar restore` says what will expire, and restores what is intact in a damaged backup."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from magnetar import InitialPosition
+from magnetar.errors import MagnetarError
+from server import parts
+from server.tools.restore import RestoreCommand
+from tests.broker.service.restoring.support import WAIT_MS, back_up, backlog, send
+from tests.compatibility.write_protocols import running
+from tests.memory_objects import flipped
+from tests.server.commands import run, succeed
+
+BLOCKS = [b"block %d" % number + bytes(5_000) for number in range(4)]
+
+
+def serving(data):
+    options = {"backup_store": str(data.with_name("store"))}
+    stores = parts.ObjectStores.of(options, create_folders=True)
+    return running(data, stores, **{"offload.block_bytes": 4_096})
+
+
+def damage(store, text: bytes) -> None:
+    for segment in store.glob("backups/*/ledgers/*/*"):
+        if text in (data := segment.read_bytes()):
+            segment.write_bytes(flipped(data, data.index(text)))
+
+
+@pytest.mark.extended
+async def test_expiry_is_announced_and_can_be_suspended_during_or_after_the_restore(tmp_path):
+    async with serving(tmp_path / "data") as server:
+        await send(server.client, "t", b"old")
+        await server.client.admin.policies.set({"message_ttl_ms": 1}, topic="t")
+        await back_up(server.client)
+    said = succeed("restore", tmp_path / "store", "--data", tmp_path / "after")
+    assert "the policy message_ttl_ms: public/default/t." in said
+    succeed(*said.partition("before the start: magnetar ")[2].splitlines()[0].split())
+    said = succeed("restore", tmp_path / "store", "--data", tmp_path / "during", "--suspend-expiry")
+    assert "Expiry is suspended" in said and "expire at once" not in said
+    for name in ("after", "during"):
+        async with serving(tmp_path / name) as server:
+            found = await backlog(server.client, "t", initial_position=InitialPosition.Earliest)
+            assert found == [b"old"]
+
+
+@pytest.mark.extended
+async def test_damaged_states_and_ledgers_are_restored_up_to_the_damage(tmp_path):
+    async with serving(tmp_path / "data") as server:
+        client = server.client
+        await client.admin.topics.create("state", partitions=1)
+        await client.admin.subscriptions.create("state", "lost-one")
+        await send(client, "state", b"plain")
+        transaction = client.transaction()
+        await send(client, "state", b"aborted", transaction=transaction)
+        await transaction.abort()
+        for topic in ("open", "closed"):
+            await (await client.subscribe(topic, "s")).close()
+            await send(client, topic, *BLOCKS)
+        await client.admin.topics.unload("closed")
+        await back_up(client)
+    for text in (b"lost-one", b"block 2"):
+        damage(tmp_path / "store", text)
+
+    status, said, _ = run("restore", f"{tmp_path}/store", f"--data={tmp_path}/new", "--skip-damaged")
+    assert status == 1 and said.count("from entry 2 on") == 2 and "state is damaged" in said
+    async with serving(tmp_path / "new") as server:
+        client = server.client
+        assert await backlog(client, "state", "lost-one") == [b"plain"]
+        assert "expiry is suspended for state" in str(await client.admin.diagnose())
+        assert await backlog(client, "open") == BLOCKS[:2]
+        await send(client, "closed", b"new")
+        async with await client.create_reader("closed") as reader:
+            assert [(await reader.read_next(WAIT_MS)).data for _ in range(2)] == BLOCKS[:2]
+            with pytest.raises(MagnetarError, match="lost"):
+                await reader.read_next(WAIT_MS)
+        await back_up(client)
+
+
+def test_the_start_command_has_all_options_of_the_bucket(tmp_path):
+    keys = tmp_path / "keys"
+    keys.write_text("aws_access_key_id = a\naws_secret_access_key = b\n")
+    bucket = {
+        "object_store": "s3://bucket/prod",
+        "object_store_credentials": str(keys),
+        "object_store_endpoint": "http://127.0.0.1:9",
+        "object_store_region": "here",
+    }
+    command = RestoreCommand({"data": tmp_path / "new", "store": str(tmp_path), **bucket})
+    assert command.store_options[::2] == [f"--{name.replace('_', '-')}" for name in bucket]
+    assert command.store_options[1::2] == [*bucket.values()]
