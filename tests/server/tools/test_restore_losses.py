@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from magnetar import InitialPosition
@@ -21,7 +19,7 @@ BLOCKS = [b"block %d" % number + bytes(5_000) for number in range(4)]
 def serving(data):
     options = {"backup_store": str(data.with_name("store"))}
     stores = parts.ObjectStores.of(options, create_folders=True)
-    return running(data, stores, **{"offload.block_bytes": 4_096})
+    return running(data, stores, **{"offload.block_bytes": 4_096, "offload.missing_object_s": 0.1})
 
 
 def damage(store, text: bytes) -> None:
@@ -65,7 +63,9 @@ async def test_damaged_states_and_ledgers_are_restored_up_to_the_damage(tmp_path
     for text in (b"lost-one", b"block 2"):
         damage(tmp_path / "store", text)
 
-    status, said, _ = run("restore", f"{tmp_path}/store", f"--data={tmp_path}/new", "--skip-damaged")
+    status, said, _ = run(
+        "restore", f"{tmp_path}/store", f"--data={tmp_path}/new", "--skip-damaged"
+    )
     assert status == 1 and said.count("from entry 2 on") == 2 and "state is damaged" in said
     async with serving(tmp_path / "new") as server:
         client = server.client

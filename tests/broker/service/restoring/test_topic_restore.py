@@ -7,7 +7,6 @@ import asyncio
 import aiohttp
 import pytest
 
-from magnetar.errors import TopicNotFound
 from broker.features.transactions.participant import Participant
 from magnetar import Client, ConsumerType, InitialPosition, ScheduleOutcome
 from magnetar.errors import (
@@ -17,6 +16,7 @@ from magnetar.errors import (
     ResourceExists,
     ResourceInUse,
     ResourceNotFound,
+    TopicNotFound,
 )
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
