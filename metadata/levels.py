@@ -147,6 +147,8 @@ SUSPENDED_EXPIRY: Final = 14
 """The format version from which brokers obey the policy `expiry_suspended`."""
 TOPIC_RESTORES: Final = 14
 """The format version from which one topic can be restored into a running cluster."""
+QUEUE_DECLARERS: Final = 14
+"""The format version from which a queue stores the role that gave it a dead-letter exchange."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

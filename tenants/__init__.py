@@ -18,6 +18,8 @@ Modules, in reading order:
 - `pattern_permissions`: stores and matches RabbitMQ's permissions
 - `labels`: stores the descriptions and tags of namespaces
 - `roles`: validates role names
+- `spellings`: makes a permission hold under each name of a user or a queue
+- `queue_names`: converts the names of queues and exchanges to those of topics
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users
 - `passwords`: hashes their passwords

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
+from itertools import product
 from typing import Final
 
 from magnetar.admin.acl_values import Acl
+from tenants.queue_names import EXCHANGE_PREFIX, KEPT_BYTES, escaped, fitted, kept_start
+from tenants.spellings import holder_of, with_copies
 
 ANY: Final = "*"
-USER: Final = "User:"
 CLUSTER_NAME: Final = "kafka-cluster"
 RESOURCE_TYPES: Final = ("topic", "group", "cluster", "transactional_id")
 TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = RESOURCE_TYPES
@@ -36,6 +39,7 @@ _IMPLIED: Final = {
     ALTER_CONFIGS: DESCRIBE_CONFIGS,
 }
 """What an allowed operation allows too. A denial implies nothing."""
+_PARTITIONS: Final = re.compile(r"(.+)-partition-[0-9]*")
 
 
 @dataclass(slots=True)
@@ -55,13 +59,17 @@ class _Names:
 class AclIndex:
     """The ACLs of one namespace, by permission, resource type, operation, principal and host."""
 
-    def __init__(self, acls: Iterable[Acl]) -> None:
+    def __init__(self, acls: Iterable[Acl], tenant: str = "") -> None:
         self._names: dict[tuple[str, str, str, str, str], _Names] = {}
-        for one in acls:
+        self.denied_logins: dict[str, set[str]] = {}
+        """The names of the form TENANT/NAMESPACE/NAME in denials, by NAME."""
+        for one in (spelled for acl in acls for spelled in _in_effect(tenant, acl)):
+            if name := denied_login(tenant, one):
+                self.denied_logins.setdefault(name, set()).add(holder_of(one))
             operations = [*OPERATIONS] if one.operation == ALL else [one.operation]
             if one.permission == "allow" and one.operation in _IMPLIED:
                 operations.append(_IMPLIED[one.operation])
-            who = one.principal.removeprefix(USER), _normalized(one.host)
+            who = holder_of(one), _normalized(one.host)
             for operation in operations:
                 key = one.permission, one.resource_type, operation, *who
                 if (names := self._names.get(key)) is None:
@@ -72,10 +80,14 @@ class AclIndex:
                 else:
                     names.literals.add(one.name)
 
-    def of(self, roles: Iterable[str], host: str) -> CallerAcls:
-        """Return the ACLs of a caller with these roles and this IP address."""
+    def of(self, roles: Iterable[str], host: str, denied_as: Iterable[str] = ()) -> CallerAcls:
+        """Return the ACLs of a caller with these roles and this IP address.
+
+        Of the ACLs for the names in `denied_as`, only the denials apply.
+        """
         hosts = ANY, _normalized(host)
-        return CallerAcls(self, [(role, one) for role in (ANY, *roles) for one in hosts])
+        allowed = [*product((ANY, *roles), hosts)]
+        return CallerAcls(self, {"allow": allowed, "deny": [*allowed, *product(denied_as, hosts)]})
 
     def find(self, key: tuple[str, str, str, str, str]) -> _Names | None:
         return self._names.get(key)
@@ -86,7 +98,8 @@ class CallerAcls:
     """The ACLs that apply to one caller. A `name` of None stands for all resources of a type."""
 
     index: AclIndex
-    roles_and_hosts: list[tuple[str, str]]
+    roles_and_hosts: dict[str, list[tuple[str, str]]]
+    """By permission."""
 
     def allow(self, resource_type: str, operation: str, name: str | None) -> bool:
         """Return whether an ACL allows the operation, regardless of denials."""
@@ -99,10 +112,33 @@ class CallerAcls:
         return any(name is None or name in one for one in found)
 
     def _found(self, permission: str, resource_type: str, operation: str) -> Iterator[_Names]:
-        for role, host in self.roles_and_hosts:
+        for role, host in self.roles_and_hosts[permission]:
             names = self.index.find((permission, resource_type, operation, role, host))
             if names is not None:
                 yield names
+
+
+def denied_login(tenant: str, acl: Acl) -> str:
+    """Return NAME for a denial of TENANT/NAMESPACE/NAME, as which any role can log in, or ""."""
+    parts = holder_of(acl).split("/")
+    is_login = parts[0] == tenant and len(parts) in (3, 4)
+    return parts[-1] if is_login and acl.permission == "deny" else ""
+
+
+def _in_effect(tenant: str, acl: Acl) -> list[Acl]:
+    """A denial holds under each spelling, even if it was stored without its copies."""
+    if acl.permission != "deny":
+        return [acl]
+    found = [acl]
+    if acl.resource_type == TOPIC:
+        if partitions := _PARTITIONS.fullmatch(acl.name):  # requests name the whole topic
+            found.append(replace(acl, name=partitions[1], pattern_type="literal"))
+        name = escaped(acl.name)
+        for local in (name, EXCHANGE_PREFIX + name):
+            if len(local.encode()) > KEPT_BYTES:  # the topic's name may not have all of it
+                shorten = kept_start if acl.pattern_type == "prefixed" else fitted
+                found.append(replace(acl, name=shorten(local)))
+    return with_copies(tenant, found)
 
 
 @lru_cache(maxsize=4_096)

@@ -10,13 +10,18 @@ from typing import Final
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.errors import InvalidArgument, NotFound, NotSupported
+from magnetar.topic import MAX_NAME_BYTES as MAX_TOPIC_BYTES
 from magnetar.topic import TopicName
 from metadata.levels import ACLS
 from metadata.records import encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, acl_fields
-from tenants.acl_index import ANY, CLUSTER, CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, TOPIC, USER
+from metadata.users import UserRepository
+from tenants.acl_index import ANY, CLUSTER, CLUSTER_NAME, OPERATIONS, RESOURCE_TYPES, TOPIC
 from tenants.administration import change_in_order, namespace_not_found
+from tenants.queue_names import EXCHANGE_PREFIX, topic_spelling, unescaped
+from tenants.roles import size_of, split_role
+from tenants.spellings import USER, Holder, holder_of, on_queue_topic, with_copies, without_copies
 
 MAX_ACLS: Final = 2_000
 MAX_TOTAL_BYTES: Final = 256 << 10
@@ -29,6 +34,23 @@ _CHOICES: Final[Mapping[str, Sequence[str]]] = {
     "pattern_type": ("literal", "prefixed"),
     "permission": ("allow", "deny"),
 }
+DENIABLE: Final[Mapping[str, Sequence[str]]] = {
+    "topic": (
+        "all",
+        "read",
+        "write",
+        "create",
+        "delete",
+        "alter",
+        "describe",
+        "describe_configs",
+        "alter_configs",
+    ),
+    "group": ("all", "read", "delete", "describe", "describe_configs", "alter_configs"),
+    "cluster": ("all", "create", "alter", "describe", "describe_configs", "alter_configs"),
+    "transactional_id": ("all", "write", "describe"),
+}
+"""The operations that requests require, by the type of their resource."""
 
 
 class AclAdministration:
@@ -41,12 +63,14 @@ class AclAdministration:
     def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
         self._store = store
         self._namespaces = NamespaceRepository(store)
+        self._users = UserRepository(store)
         self._level = level
 
     async def create(self, namespace: str, acls: Sequence[Acl]) -> None:
         """Store all of the ACLs or none. One that exists is no error."""
+        tenant, _ = split_namespace(namespace)
         for one in acls:
-            check_acl(one)
+            check_acl(one, tenant)
         if self._level() < ACLS:
             raise NotSupported(
                 "cannot create ACLs during an upgrade, because older brokers would ignore them; try"
@@ -54,11 +78,12 @@ class AclAdministration:
             )
 
         def add(stored: tuple[Acl, ...]) -> tuple[Acl, ...]:
-            result = tuple(sorted({*stored, *acls}))
+            result = tuple(sorted({*stored, *with_copies(tenant, acls)}))
+            count = len(without_copies(tenant, result) if len(result) > MAX_ACLS else result)
             size = len(encode_record({"acls": [*map(acl_fields, result)]}))
-            if len(result) > len(stored) and (len(result) > MAX_ACLS or size > MAX_TOTAL_BYTES):
+            if len(result) > len(stored) and (count > MAX_ACLS or size > MAX_TOTAL_BYTES):
                 raise InvalidArgument(
-                    f"namespace {namespace} would have {len(result):,} ACLs of {size:,} bytes; the"
+                    f"namespace {namespace} would have {count:,} ACLs of {size:,} bytes; the"
                     f" limits are {MAX_ACLS:,} and {MAX_TOTAL_BYTES:,}; use prefixes or groups"
                 )
             return result
@@ -73,15 +98,24 @@ class AclAdministration:
             record, _ = await self._namespaces.get(tenant, name)
         except NotFound:
             raise namespace_not_found(tenant, name) from None
-        return _matching(record.acls, wanted)
+        holder = await self._holder(tenant, wanted)
+        return tuple(without_copies(tenant, _matching(record.acls, wanted, holder)))
 
     async def delete(self, namespace: str, wanted: AclFilter) -> tuple[Acl, ...]:
         """Delete the ACLs that match the filter, and return them."""
         _check_filter(wanted)
-        before = await self._change(
-            namespace, lambda stored: tuple(one for one in stored if not _matches(one, wanted))
-        )
-        return _matching(before, wanted)
+        tenant, _ = split_namespace(namespace)
+        holder = await self._holder(tenant, wanted)
+
+        def remove(stored: tuple[Acl, ...]) -> tuple[Acl, ...]:
+            removed = {*with_copies(tenant, _matching(stored, wanted, holder))}
+            return tuple(acl for acl in stored if acl not in removed)
+
+        before = await self._change(namespace, remove)
+        return tuple(without_copies(tenant, _matching(before, wanted, holder)))
+
+    async def _holder(self, tenant: str, wanted: AclFilter) -> Holder:
+        return await Holder.find(self._users, tenant, wanted.principal.removeprefix(USER))
 
     async def _change(
         self, namespace: str, change: Callable[[tuple[Acl, ...]], tuple[Acl, ...]]
@@ -101,12 +135,12 @@ class AclAdministration:
         return await change_in_order(self._store, attempt, f"namespace {namespace}")
 
 
-def check_acl(acl: Acl) -> None:
+def check_acl(acl: Acl, tenant: str) -> None:
     """Raise InvalidArgument for an invalid ACL, such as a denial that could never apply."""
     for field, choices in _CHOICES.items():
         _check_choice(field, getattr(acl, field), choices)
     for field, text in (("name", acl.name), ("principal", acl.principal), ("host", acl.host)):
-        if not 0 < len(text.encode()) <= MAX_NAME_BYTES:
+        if not 0 < size_of(text, field) <= MAX_NAME_BYTES:
             raise InvalidArgument(
                 f"invalid {field} {quoted(text)} of an ACL; use 1 to {MAX_NAME_BYTES:,} bytes"
             )
@@ -119,7 +153,8 @@ def check_acl(acl: Acl) -> None:
         raise InvalidArgument(f"invalid cluster name {quoted(acl.name)}; use {CLUSTER_NAME}")
     if acl.resource_type == TOPIC and "/" in acl.name:
         raise InvalidArgument(
-            f"invalid topic name {quoted(acl.name)} in an ACL; use the name within the namespace"
+            f"invalid topic name {quoted(acl.name)} in an ACL; use the name within the namespace,"
+            " and %2F for a slash in the name of a queue"
         )
     if acl.host != ANY:
         try:
@@ -128,9 +163,36 @@ def check_acl(acl: Acl) -> None:
             raise InvalidArgument(
                 f"invalid host {quoted(acl.host)}; use an IP address, or * for all"
             ) from None
+    if acl.permission == "deny" and (reason := _why_never_matched(acl, tenant)):
+        raise InvalidArgument(f"the denial could never apply: {reason}")
+
+
+def _why_never_matched(acl: Acl, tenant: str) -> str:
+    holder = holder_of(acl)
+    if split_role(holder)[0] not in ("", tenant):
+        return f"{quoted(holder)} has no rights in the tenant {tenant}; deny it in its own tenant"
+    if holder != ANY and holder.endswith(ANY):
+        return f"{quoted(holder)} has a wildcard; name a role or a group, or use User:* for all"
+    if acl.operation not in (operations := DENIABLE[acl.resource_type]):
+        return (
+            f"no request needs {acl.operation} on a {acl.resource_type}; use one of"
+            f" {', '.join(operations)}"
+        )
+    if acl.resource_type != TOPIC:
+        return ""
+    if len(unescaped(acl.name.removeprefix(EXCHANGE_PREFIX)).encode()) > MAX_TOPIC_BYTES:
+        return f"{quoted(acl.name)} is too long for a topic; use at most {MAX_TOPIC_BYTES} bytes"
+    topic = TopicName(persistent=True, tenant=tenant, namespace="", local=acl.name)
+    if topic.partition >= 0 and acl.pattern_type == "literal":
+        return (
+            f"{quoted(acl.name)} is a partition; deny its topic {quoted(topic.base.local)}, or"
+            f" {quoted(topic_spelling(acl.name))} for a queue of that name"
+        )
+    return ""
 
 
 def _check_filter(wanted: AclFilter) -> None:
+    size_of(wanted.name, "name")
     for field, choices in _CHOICES.items():
         if value := getattr(wanted, field):
             _check_choice(field, value, [*choices, MATCH] if field == "pattern_type" else choices)
@@ -143,12 +205,21 @@ def _check_choice(field: str, value: str, choices: Sequence[str]) -> None:
         )
 
 
-def _matching(acls: Iterable[Acl], wanted: AclFilter) -> tuple[Acl, ...]:
-    return tuple(sorted(one for one in acls if _matches(one, wanted)))
+def _matching(acls: Iterable[Acl], wanted: AclFilter, holder: Holder) -> list[Acl]:
+    if wanted.principal:
+        is_user = wanted.principal.startswith(USER)
+        acls = (acl for acl in acls if is_user and holder.is_named(holder_of(acl)))
+    on_topic = replace(wanted, name=topic_spelling(wanted.name))
+    return sorted(
+        acl
+        for acl in acls
+        if _matches(acl, wanted)
+        or (acl.resource_type == TOPIC and _matches(on_queue_topic(acl), on_topic))
+    )
 
 
 def _matches(acl: Acl, wanted: AclFilter) -> bool:
-    fields = ("principal", "operation", "resource_type", "permission", "host")
+    fields = ("operation", "resource_type", "permission", "host")
     if any(getattr(wanted, one) not in ("", getattr(acl, one)) for one in fields):
         return False
     if wanted.pattern_type != MATCH:

@@ -61,6 +61,7 @@ from tenants.policies import (
     with_message_size_split,
 )
 from tenants.roles import check_roles
+from tenants.spellings import with_copies, without_copies
 
 MAX_SHOWN: Final = 3
 """Maximum number of names in an error text."""
@@ -140,7 +141,7 @@ class TenantAdministration:
         check_roles(admin_roles)
         record = TenantRecord(
             name,
-            tuple(admin_roles),
+            tuple(with_copies(name, admin_roles)),
             tuple(allowed_clusters),
             tuple(sorted((properties or {}).items())),
         )
@@ -157,9 +158,16 @@ class TenantAdministration:
 
     async def get_tenant(self, name: str) -> TenantInfo:
         """Return a tenant. Raises ResourceNotFound."""
+        return _tenant_info(await self._tenant_record(name))
+
+    async def administrators(self, name: str) -> tuple[str, ...]:
+        """Return a tenant's administrators as brokers match them, with the roles of login names."""
+        return (await self._tenant_record(name)).admin_roles
+
+    async def _tenant_record(self, name: str) -> TenantRecord:
         check_name(name, "tenant")
         try:
-            return _tenant_info((await self._tenants.get(name))[0])
+            return (await self._tenants.get(name))[0]
         except NotFound:
             raise tenant_not_found(name) from None
 
@@ -181,7 +189,9 @@ class TenantAdministration:
             check_roles(admin_roles or (), record.admin_roles)
             changed = replace(
                 record,
-                admin_roles=record.admin_roles if admin_roles is None else tuple(admin_roles),
+                admin_roles=record.admin_roles
+                if admin_roles is None
+                else _new_administrators(record, admin_roles),
                 allowed_clusters=(
                     record.allowed_clusters if allowed_clusters is None else tuple(allowed_clusters)
                 ),
@@ -568,9 +578,20 @@ class TenantAdministration:
             raise NamespaceNotFound(tenant, name) from None
 
 
+def _new_administrators(record: TenantRecord, given: Sequence[str]) -> tuple[str, ...]:
+    """A name that had no effect gets none from a tool that reads the list and writes it back."""
+    stored = {*record.admin_roles}
+    added = with_copies(record.name, (role for role in given if role not in stored))
+    wanted = stored.union(added)
+    return tuple(role for role in with_copies(record.name, given) if role in wanted)
+
+
 def _tenant_info(record: TenantRecord) -> TenantInfo:
     return TenantInfo(
-        record.name, record.admin_roles, record.allowed_clusters, dict(record.properties)
+        record.name,
+        tuple(without_copies(record.name, record.admin_roles)),
+        record.allowed_clusters,
+        dict(record.properties),
     )
 
 

@@ -74,7 +74,7 @@ class GrantCache:
                 record, _ = await self._namespaces.get(tenant, name)
             except NotFound:
                 return NamespacePermissions()
-            acls = AclIndex(record.acls) if record.acls else None
+            acls = AclIndex(record.acls, tenant) if record.acls else None
             patterns = {one.role: one for one in record.pattern_permissions}
             return NamespacePermissions(record.grants, acls, patterns)
 

@@ -17,9 +17,11 @@ from metadata.levels import PATTERN_PERMISSIONS
 from metadata.records import encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, pattern_fields
+from metadata.users import UserRepository
 from tenants.acls import split_namespace
 from tenants.administration import change_in_order, namespace_not_found
-from tenants.roles import check_roles
+from tenants.roles import check_roles, size_of
+from tenants.spellings import Holder, plain_name, with_copies, without_copies
 
 KINDS: Final = ("configure", "write", "read")
 CONFIGURE, WRITE, READ = KINDS
@@ -66,7 +68,7 @@ def check_permission(permission: PatternPermission) -> None:
     check_roles([permission.role])
     for kind in KINDS:
         pattern = getattr(permission, kind)
-        if (size := len(pattern.encode())) > MAX_PATTERN_BYTES:
+        if (size := size_of(pattern, f"{kind} pattern")) > MAX_PATTERN_BYTES:
             raise InvalidArgument(
                 f"the {kind} pattern has {size:,} bytes; use at most {MAX_PATTERN_BYTES:,}"
             )
@@ -103,10 +105,11 @@ class PatternAdministration:
     def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
         self._store = store
         self._namespaces = NamespaceRepository(store)
+        self._users = UserRepository(store)
         self._level = level
 
     async def set(self, namespace: str, *permissions: PatternPermission) -> ByRole:
-        """Replace the permissions of these roles in one write, and return all from before it."""
+        """Replace these roles' permissions under any name in one write. Return all earlier ones."""
         for one in permissions:
             check_permission(one)
         if self._level() < PATTERN_PERMISSIONS:
@@ -114,10 +117,35 @@ class PatternAdministration:
                 "cannot set pattern permissions during an upgrade, because older brokers would"
                 " ignore them; try again ten minutes after all brokers were upgraded"
             )
-        return await self._change(namespace, lambda stored: merged(stored, permissions))
+        tenant, _ = split_namespace(namespace)
+        names: dict[str, set[str]] = {}
+        for held in await self.stored(namespace):
+            names.setdefault(plain_name(tenant, held.role), set()).add(held.role)
+        replacing: dict[str, PatternPermission] = {}
+        for permission in permissions:
+            if others := names.get(plain_name(tenant, permission.role), set()) - {permission.role}:
+                holder = await Holder.find(self._users, tenant, permission.role)
+                replacing |= dict.fromkeys(filter(holder.is_named, others), permission)
+
+        def is_kept(held: PatternPermission) -> bool:
+            new = replacing.get(held.role)  # a token keeps what the user does not lose
+            return new is None or held == replace(new, role=plain_name(tenant, new.role))
+
+        added = (*with_copies(tenant, permissions), *permissions)
+        return await self._change(namespace, lambda stored: merged(filter(is_kept, stored), added))
 
     async def list(self, namespace: str) -> tuple[PatternPermission, ...]:
-        """Return the permissions, sorted by role."""
+        """Return the permissions as they were given, sorted by role."""
+        return tuple(without_copies(split_namespace(namespace)[0], await self.stored(namespace)))
+
+    async def of_role(self, namespace: str, role: str) -> tuple[PatternPermission, ...]:
+        """Return a role's permissions, under all names that `delete` would remove."""
+        holder = await Holder.find(self._users, split_namespace(namespace)[0], role)
+        found = [held for held in await self.stored(namespace) if holder.is_named(held.role)]
+        return tuple(without_copies(holder.tenant, found))
+
+    async def stored(self, namespace: str) -> tuple[PatternPermission, ...]:
+        """Return the permissions as brokers match them, with the roles of login names."""
         tenant, name = split_namespace(namespace)
         try:
             record, _ = await self._namespaces.get(tenant, name)
@@ -127,10 +155,14 @@ class PatternAdministration:
 
     async def delete(self, namespace: str, role: str) -> PatternPermission | None:
         """Delete a role's permission, and return it if there was one."""
-        before = await self._change(
-            namespace, lambda stored: tuple(one for one in stored if one.role != role)
-        )
-        return before.get(role)
+        holder = await Holder.find(self._users, split_namespace(namespace)[0], role)
+
+        def others(stored: tuple[PatternPermission, ...]) -> tuple[PatternPermission, ...]:
+            holder.check_removal(held.role for held in stored)
+            return tuple(held for held in stored if not holder.is_named(held.role))
+
+        before = await self._change(namespace, others)
+        return next((held for held in before.values() if holder.is_named(held.role)), None)
 
     async def _change(
         self,

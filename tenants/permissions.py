@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -11,8 +11,10 @@ from magnetar.errors import InvalidArgument, NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
+from metadata.users import UserRepository
 from tenants.administration import change_in_order, namespace_not_found, tenant_not_found
-from tenants.roles import check_roles
+from tenants.roles import check_roles, size_of
+from tenants.spellings import Holder, queue_topic_spelling, with_copies, without_copies
 
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
@@ -35,6 +37,7 @@ class PermissionAdministration:
         self._store = store
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
+        self._users = UserRepository(store)
 
     async def grant(
         self,
@@ -46,7 +49,7 @@ class PermissionAdministration:
         topic: str = "",
         subscription_prefix: str = "",
     ) -> tuple[Permission, ...]:
-        """Grant actions to a role, replacing its previous grant on the same target.
+        """Grant actions to a role, replacing its previous grant on the target under any name.
 
         Returns all permissions of the tenant or namespace. Raises InvalidArgument or
         ResourceNotFound.
@@ -68,15 +71,27 @@ class PermissionAdministration:
                 " the prefix"
             )
         if tenant:
-            return await self._change_tenant(tenant, lambda roles: (*roles, role))
+            return await self._change_tenant(
+                tenant, lambda roles: (*roles, *with_copies(tenant, [role]))
+            )
         namespace, topic = _place(namespace, topic)
         grant = Grant(
             role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix
         )
-        return await self._change_namespace(namespace, {(role, topic): grant})
+        holder = await Holder.find(self._users, namespace.partition("/")[0], role)
+
+        def replaced(stored: Sequence[Grant]) -> list[Grant]:
+            return [
+                held
+                for held in _on_target(stored, topic)
+                if holder.is_named(held.role)
+                and not (holder.is_wider(held.role) and _includes(grant, held))
+            ]
+
+        return await self._change_namespace(namespace, [grant], replaced)
 
     async def grant_all(self, namespace: str, permissions: Iterable[Permission]) -> None:
-        """Store several grants in one write. The caller must have validated them."""
+        """Store the grants of a new namespace in one write. The caller must have validated them."""
         grants = (
             Grant(
                 one.role,
@@ -86,7 +101,7 @@ class PermissionAdministration:
             )
             for one in permissions
         )
-        await self._change_namespace(namespace, {(one.role, one.topic): one for one in grants})
+        await self._change_namespace(namespace, [*grants], lambda _stored: ())
 
     async def revoke(
         self, role: str, *, tenant: str = "", namespace: str = "", topic: str = ""
@@ -96,23 +111,43 @@ class PermissionAdministration:
         Grants on wider or narrower targets are kept. Returns the remaining permissions of the
         tenant or namespace. Raises ResourceNotFound.
         """
+        if not tenant:
+            namespace, topic = _place(namespace, topic)
+        holder = await Holder.find(self._users, tenant or namespace.partition("/")[0], role)
+
+        def others(roles: tuple[str, ...]) -> tuple[str, ...]:
+            holder.check_removal(roles)
+            return tuple(held for held in roles if not holder.is_named(held))
+
+        def revoked(stored: Sequence[Grant]) -> list[Grant]:
+            grants = _on_target(stored, topic)
+            holder.check_removal(held.role for held in grants)
+            return [held for held in grants if holder.is_named(held.role)]
+
         if tenant:
-            return await self._change_tenant(
-                tenant, lambda roles: tuple(one for one in roles if one != role)
-            )
-        namespace, topic = _place(namespace, topic)
-        return await self._change_namespace(namespace, {(role, topic): None})
+            return await self._change_tenant(tenant, others)
+        return await self._change_namespace(namespace, [], revoked)
+
+    async def of_role(self, namespace: str, role: str) -> tuple[Permission, ...]:
+        """Return a role's grants in a namespace, under all names that `revoke` would remove."""
+        tenant, _, name = _place(namespace, "")[0].partition("/")
+        holder = await Holder.find(self._users, tenant, role)
+        grants = await self._grants(tenant, name)
+        return _permissions([grant for grant in grants if holder.is_named(grant.role)])
 
     async def list(self, *, tenant: str = "", namespace: str = "") -> tuple[Permission, ...]:
         """Return the permissions of a tenant or a namespace. Raises ResourceNotFound."""
         if tenant:
             try:
-                return _administrators((await self._tenants.get(tenant))[0].admin_roles)
+                return _administrators(tenant, (await self._tenants.get(tenant))[0].admin_roles)
             except NotFound:
                 raise tenant_not_found(tenant) from None
         tenant, _, name = _place(namespace, "")[0].partition("/")
+        return _permissions(without_copies(tenant, await self._grants(tenant, name)))
+
+    async def _grants(self, tenant: str, name: str) -> tuple[Grant, ...]:
         try:
-            return _permissions((await self._namespaces.get(tenant, name))[0].grants)
+            return (await self._namespaces.get(tenant, name))[0].grants
         except NotFound:
             raise namespace_not_found(tenant, name) from None
 
@@ -128,24 +163,33 @@ class PermissionAdministration:
                     await self._tenants.update(replace(record, admin_roles=roles), version)
             except NotFound:
                 raise tenant_not_found(name) from None
-            return _administrators(roles)
+            return _administrators(name, roles)
 
         return await change_in_order(self._store, attempt, f"tenant {name}")
 
     async def _change_namespace(
-        self, namespace: str, changes: Mapping[tuple[str, str], Grant | None]
+        self,
+        namespace: str,
+        granted: Sequence[Grant],
+        to_remove: Callable[[Sequence[Grant]], Iterable[Grant]],
     ) -> tuple[Permission, ...]:
-        """Apply `changes`, which are keyed by (role, topic). A value of None revokes the grant."""
-        granted = [one for one in changes.values() if one is not None]
+        """Add grants, and remove those that `to_remove` selects among the stored ones."""
         tenant, _, name = namespace.partition("/")
+        added = {
+            (grant.role, grant.topic): grant for grant in (*with_copies(tenant, granted), *granted)
+        }
 
         async def attempt() -> tuple[Permission, ...]:
             try:
                 record, version = await self._namespaces.get(tenant, name)
                 check_roles((one.role for one in granted), {one.role for one in record.grants})
-                kept = [one for one in record.grants if (one.role, one.topic) not in changes]
-                grants = (*kept, *granted)
-                if len(grants) > max(MAX_GRANTS, len(record.grants)):
+                removed = {
+                    (grant.role, grant.topic) for grant in to_remove(record.grants)
+                } | added.keys()
+                kept = [one for one in record.grants if (one.role, one.topic) not in removed]
+                grants = (*kept, *added.values())
+                shown = without_copies(tenant, grants)
+                if len(shown) > MAX_GRANTS and len(grants) > len(record.grants):
                     raise InvalidArgument(
                         f"limit of grants reached in namespace {namespace} ({MAX_GRANTS:,}); let"
                         " several users share a role"
@@ -154,21 +198,36 @@ class PermissionAdministration:
                     await self._namespaces.update(replace(record, grants=grants), version)
             except NotFound:
                 raise namespace_not_found(tenant, name) from None
-            return _permissions(grants)
+            return _permissions(shown)
 
         return await change_in_order(self._store, attempt, f"namespace {namespace}")
 
 
 def check_prefix(prefix: str) -> None:
     """Raise InvalidArgument if the prefix is longer than a subscription name can be."""
-    if (size := len(prefix.encode())) > MAX_PREFIX_BYTES:
+    if (size := size_of(prefix, "subscription prefix")) > MAX_PREFIX_BYTES:
         raise InvalidArgument(
             f"the subscription prefix has {size:,} bytes; use at most {MAX_PREFIX_BYTES:,}"
         )
 
 
-def _administrators(roles: Sequence[str]) -> tuple[Permission, ...]:
-    return tuple(Permission(role, (ADMIN,)) for role in dict.fromkeys(roles))
+def _on_target(grants: Iterable[Grant], topic: str) -> list[Grant]:
+    target = queue_topic_spelling(topic)
+    return [grant for grant in grants if queue_topic_spelling(grant.topic) == target]
+
+
+def _includes(grant: Grant, other: Grant) -> bool:
+    """Return whether a grant allows all that another on the same target does."""
+    return {*other.actions} <= {*grant.actions} and (
+        "consume" not in other.actions
+        or other.subscription_prefix.startswith(grant.subscription_prefix)
+    )
+
+
+def _administrators(tenant: str, roles: Sequence[str]) -> tuple[Permission, ...]:
+    return tuple(
+        Permission(role, (ADMIN,)) for role in without_copies(tenant, dict.fromkeys(roles))
+    )
 
 
 def _permissions(grants: Sequence[Grant]) -> tuple[Permission, ...]:

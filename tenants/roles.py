@@ -8,6 +8,7 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 
 MAX_ROLE_BYTES: Final = 1_024
+MAX_NAME_BYTES: Final = 256
 TENANT_PREFIX: Final = "tenant:"
 
 
@@ -25,6 +26,23 @@ def split_role(role: str) -> tuple[str, str]:
     return "", role
 
 
+def is_name(text: str) -> bool:
+    """Return whether a text can be the name of a stored user's group."""
+    return text.isprintable() and text == text.strip() and 0 < len(text.encode()) <= MAX_NAME_BYTES
+
+
+def is_user_name(text: str) -> bool:
+    return is_name(text) and "/" not in text and ":" not in text
+
+
+def size_of(text: str, what: str) -> int:
+    """Return the size of a text in UTF-8. Raises InvalidArgument if it has a lone surrogate."""
+    try:
+        return len(text.encode())
+    except UnicodeEncodeError:
+        raise InvalidArgument(f"invalid {what} {text[:80]!a}; use valid Unicode") from None
+
+
 def check_roles(roles: Iterable[str], stored: Collection[str] = ()) -> None:
     """Raise InvalidArgument for an invalid role name.
 
@@ -32,7 +50,7 @@ def check_roles(roles: Iterable[str], stored: Collection[str] = ()) -> None:
     accepted names that are invalid now, and such a record must remain writable.
     """
     for role in sorted({*roles}.difference(stored)):
-        if (size := len(role.encode())) > MAX_ROLE_BYTES:
+        if (size := size_of(role, "role")) > MAX_ROLE_BYTES:
             raise InvalidArgument(f"a role has {size:,} bytes; use at most {MAX_ROLE_BYTES:,}")
         if role.endswith("*"):
             raise InvalidArgument(

@@ -37,11 +37,10 @@ from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.labels import check_tags
 from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
-from tenants.roles import TENANT_PREFIX, check_roles
+from tenants.roles import MAX_NAME_BYTES, TENANT_PREFIX, check_roles, is_name, is_user_name
 from tenants.secret_cipher import SecretCipher
 from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
 
-MAX_NAME_BYTES: Final = 256
 MAX_GROUPS: Final = 16
 """With `MAX_NAME_BYTES`, this bounds the header in which brokers forward a caller's roles."""
 MAX_CACHED: Final = 250_000
@@ -57,17 +56,13 @@ _ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_.@+=-]{1,128}")
 def user_name(name: str) -> str:
     """Return a user's name in Unicode NFC. Raises InvalidArgument if it is invalid."""
     name = unicodedata.normalize("NFC", name)
-    if not _is_name(name) or "/" in name or ":" in name:
+    if not is_user_name(name):
         raise InvalidArgument(
             f"invalid user name {quoted(name)}; use 1 to {MAX_NAME_BYTES} bytes of printable"
             " characters other than / and :"
         )
     check_roles([name])
     return name
-
-
-def _is_name(text: str) -> bool:
-    return text.isprintable() and text == text.strip() and 0 < len(text.encode()) <= MAX_NAME_BYTES
 
 
 def is_access_key(text: str) -> bool:
@@ -93,7 +88,7 @@ def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
     if len(unique) > MAX_GROUPS:
         raise InvalidArgument(f"the user has {len(unique):,} groups; use at most {MAX_GROUPS}")
     for group in unique:
-        if not _is_name(group) or group.startswith(TENANT_PREFIX):
+        if not is_name(group) or group.startswith(TENANT_PREFIX):
             raise InvalidArgument(
                 f"invalid group {quoted(group)}; use 1 to {MAX_NAME_BYTES} bytes of printable"
                 f" characters that do not start with `{TENANT_PREFIX}`"
@@ -570,20 +565,23 @@ class UserCache:
         """Return the tenants in which a user was ever created."""
         return await self._tenants.get("", self._users.tenants, self._users.watch_tenants)
 
-    async def find(self, login_name: str, tenant: str) -> UserRecord | None:
-        """Return the user that a login name means on a connection to `tenant`.
+    async def find(
+        self, login_name: str, tenant: str, *, names_tenant: bool = False
+    ) -> list[UserRecord]:
+        """Return the users that a login name can mean on a connection to `tenant`, best first.
 
-        TENANT/NAME is a tenant's user. NAME is the cluster's user, or else that of `tenant`.
+        TENANT/NAME is a tenant's user, and /NAME is the cluster's. NAME can be both. The cluster's
+        comes first, unless the client has put the tenant and a namespace before the name.
         """
         named, slash, name = login_name.rpartition("/")
         try:
             name = user_name(name)
-            check_name(named if slash else tenant, "tenant")
+            check_name(named or tenant, "tenant")
         except InvalidArgument:
-            return None
-        if slash:
-            return await self.get(named, name)
-        return await self.get("", name) or await self.get(tenant, name)
+            return []
+        homes = [tenant, ""] if names_tenant else ["", tenant]
+        found = [await self.get(home, name) for home in ([named] if slash else homes)]
+        return [user for user in found if user is not None]
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Register a callback for when a cached user changes, or may have changed."""

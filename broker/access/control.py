@@ -24,7 +24,7 @@ from broker.access.rules import (
 from broker.access.scram_guard import ScramGuard
 from broker.access.signatures import Signatures, Signed
 from broker.access.stored_identity import StoredIdentity
-from broker.api.requests import NotPermitted, Principal
+from broker.api.requests import LoginOutdated, NotPermitted, Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
@@ -35,8 +35,9 @@ from magnetar.topic import TopicName
 from metadata.cluster import ClusterKeys
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
-from tenants.acl_index import CREATE, DESCRIBE, TOPIC, CallerAcls
+from tenants.acl_index import CREATE, DESCRIBE, TOPIC, AclIndex, CallerAcls
 from tenants.grants import GrantCache
+from tenants.roles import split_role
 from tenants.users import UserCache
 
 if TYPE_CHECKING:  # without access control, PyJWT is not imported
@@ -114,7 +115,13 @@ class AccessControl:
         return self._users
 
     async def principal(
-        self, peer: str, header: str, certificate: bytes = b"", tenant: str = ""
+        self,
+        peer: str,
+        header: str,
+        certificate: bytes = b"",
+        tenant: str = "",
+        *,
+        names_tenant: bool = False,
     ) -> Principal:
         """Return the principal for an `authorization` header and a client certificate.
 
@@ -128,7 +135,7 @@ class AccessControl:
         try:
             if forwarded := self._brokers.principal(peer, header):
                 return forwarded
-            credentials = credentials_of(header, certificate, tenant)
+            credentials = credentials_of(header, certificate, tenant, names_tenant=names_tenant)
             found = await self._authenticator.identify(credentials, peer)
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
@@ -157,12 +164,22 @@ class AccessControl:
                 raise
             return Principal(peer, problem=str(error), claimed=(signed.tenant, ""))
 
-    async def find_user(self, login_name: str, tenant: str) -> UserRecord | None:
-        """Return the stored user that a login name means on a connection to `tenant`.
+    async def find_users(
+        self, login_name: str, tenant: str, *, names_tenant: bool = False
+    ) -> list[UserRecord]:
+        """Return the stored users that a login name can mean on a connection to `tenant`.
 
         Raises the metadata store's error if a record cannot be read.
         """
-        return None if self._users is None else await self._users.find(login_name, tenant)
+        if self._users is None:
+            return []
+        return await self._users.find(login_name, tenant, names_tenant=names_tenant)
+
+    async def former_role(self, principal: Principal) -> str:
+        """Return the role that a tenant's user had in a users file, unless it is another user's."""
+        if not principal.tenant or self._users is None:
+            return ""
+        return "" if await self._users.get("", principal.name) else principal.name
 
     async def has_tenant_users(self) -> bool:
         """Return whether a user name can depend on the tenant. False if that cannot be read."""
@@ -171,12 +188,13 @@ class AccessControl:
         except MagnetarError:
             return False
 
-    def principal_of_user(self, peer: str, user: UserRecord, verifier: Verifier) -> Principal:
+    async def principal_of_user(self, peer: str, user: UserRecord, verifier: Verifier) -> Principal:
         """Return the principal of a user that has proved that it knows the verifier's password.
 
         `check` refuses the principal once that verifier is removed or the groups change.
         """
-        found = StoredIdentity.of(user, verifier)
+        assert self._users is not None
+        found = await StoredIdentity.proved(self._users, user, verifier)
         return Principal(peer, found.role, groups=found.groups, identity=found)
 
     async def has_changed(self, principal: Principal) -> bool:
@@ -245,12 +263,22 @@ class AccessControl:
     async def allows(self, principal: Principal, operation: str, resource: Resource) -> bool:
         """Return whether `check` would pass, without recording a refusal.
 
-        Use it to leave out of a result what the caller may not see.
+        Use it to leave out of a result what the caller may not see. Raises LoginOutdated,
+        because the caller may well have the permission after its next login.
         """
         if not self._enforced or principal.is_broker:
             return True
         decision = await self.decide(principal.current, operation, resource)
+        if isinstance(decision, LoginOutdated):
+            raise LoginOutdated(str(decision))
         return not isinstance(decision, Unauthorized)
+
+    async def is_logged_in(self, principal: Principal) -> bool:
+        """Return whether the caller has valid credentials, or needs none."""
+        try:
+            return await self.allows(principal, "cluster.get", Resource())
+        except LoginOutdated:
+            return False
 
     async def allows_all_in(self, principal: Principal, namespace: Resource) -> bool:
         """Return True if `allows` needs no call for the topics and groups of a namespace."""
@@ -318,7 +346,21 @@ class AccessControl:
         principal, index = principal.current, found.acls
         if index is None or principal.names_in("") & self._superusers:
             return None
-        return index.of(principal.names_in(resource.tenant), principal.host)
+        return await self._acls_of(principal, resource.tenant, index)
+
+    async def _acls_of(self, principal: Principal, tenant: str, index: AclIndex) -> CallerAcls:
+        logins = index.denied_logins.get(principal.role, set())
+        if logins and not await self._is_meant_by_login(principal, tenant):
+            logins = set()
+        return index.of(principal.names_in(tenant), principal.host, denied_as=logins)
+
+    async def _is_meant_by_login(self, principal: Principal, tenant: str) -> bool:
+        """Return whether TENANT/NAMESPACE/ROLE means this role of the cluster.
+
+        A user of the tenant with that name comes first, except before one of the users file.
+        """
+        homes = {user.tenant for user in await self.find_users(principal.role, tenant)}
+        return tenant not in homes or not (principal.token_id or "" in homes)
 
     async def granted_topics(self, principal: Principal, resource: Resource) -> list[str]:
         """Return the topics of a namespace on which the caller's roles have their own grants."""
@@ -336,14 +378,14 @@ class AccessControl:
         if principal.problem:
             return Unauthorized(principal.problem)
         if principal.ends_ms is not None and principal.ends_ms <= self._clock.wall_ms():
-            return Unauthorized("the token or certificate has expired; get a new one")
+            return LoginOutdated("the token or certificate has expired; get a new one")
         assert self._grants_cache is not None
         if principal.token_id and await self._grants_cache.is_revoked(principal.token_id):
-            return Unauthorized("the token was revoked; get a new one")
+            return LoginOutdated("the token was revoked; get a new one")
         if isinstance(found := principal.identity, StoredIdentity):
             assert self._users is not None
             if not await found.is_current(self._users):
-                return Unauthorized(
+                return LoginOutdated(
                     "the user was deleted, or its password, key or groups changed; log in again"
                 )
         role, roles = principal.role, principal.names_in("")
@@ -382,7 +424,7 @@ class AccessControl:
             grants, index, by_role = await self._grants_cache.permissions(
                 resource.tenant, resource.namespace
             )
-            acls = None if index is None else index.of(roles, principal.host)
+            acls = None if index is None else await self._acls_of(principal, resource.tenant, index)
             patterns = [by_role[one] for one in sorted(roles & by_role.keys())] if by_role else []
         if acls is not None and (denied := acl_rules.denied(acls, operation, resource)):
             return acl_rules.denial(role, denied, resource)
@@ -483,12 +525,13 @@ def _missing(
             f"an administrator or a superuser can run: {command}",
             command,
         )
-    held = next((one for one in grants if (one.role, one.topic) == (role, resource.topic)), None)
+    names = (role, split_role(role)[1])
+    held = [grant for grant in grants if grant.role in names and grant.topic == resource.topic]
     action = "ACTION" if need is Need.USE else need.value
-    if held is not None:
-        action = ",".join(sorted({*held.actions, action}))
-        if held.subscription_prefix and need is Need.PRODUCE:
-            action += f" --subscription-prefix {quote(held.subscription_prefix)}"
+    action = ",".join(sorted({action}.union(*(grant.actions for grant in held))))
+    prefix = min((grant.subscription_prefix for grant in held), key=len, default="")
+    if prefix and need is Need.PRODUCE:
+        action += f" --subscription-prefix {quote(prefix)}"
     where = (
         f"--topic {quote(resource.topic)}"
         if resource.topic

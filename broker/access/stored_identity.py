@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from magnetar.identity import Identity
 from metadata.users import AccessKeyRecord, UserRecord, Verifier
@@ -21,6 +21,16 @@ class StoredIdentity(Identity):
     def of(cls, user: UserRecord, secret: Verifier | str | AccessKeyRecord) -> StoredIdentity:
         role, *groups = roles_of(user)
         return cls(role, groups=tuple(groups), user=user, secret=secret)
+
+    @classmethod
+    async def proved(
+        cls, users: UserCache, user: UserRecord, secret: Verifier | str
+    ) -> StoredIdentity:
+        """Like `of`, with the groups that the user has now that its password was checked."""
+        now = await users.get(user.tenant, user.name)
+        if now is not None and now.groups != user.groups:
+            user = replace(user, groups=now.groups)
+        return cls.of(user, secret)
 
     async def is_current(self, users: UserCache) -> bool:
         """Return whether the user still has this secret and these groups. Hashes nothing."""

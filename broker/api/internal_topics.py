@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from magnetar.topic import TopicName
+from tenants import queue_names
 
 GROUP_TOPICS: Final = tuple(f"__consumer_offsets-{number}" for number in range(16))
 """Their state ledgers store consumer groups."""
@@ -19,7 +20,7 @@ TOPOLOGY_TOPIC: Final = "__exchanges"
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 """A copy of the groups' commits, which Kafka's tools read."""
 
-EXCHANGE_PREFIX: Final = "__exchange-"
+EXCHANGE_PREFIX: Final = queue_names.EXCHANGE_PREFIX
 """A topic with this prefix is internal only while it holds the messages of a delayed exchange."""
 TEMPORARY_PREFIX: Final = "__queue-"
 QUEUE_SUBSCRIPTION: Final = "queue"

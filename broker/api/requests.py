@@ -62,6 +62,10 @@ class NotPermitted(Unauthorized):
         return error
 
 
+class LoginOutdated(Unauthorized):
+    """Credentials that were valid at the login have ended. A new login may succeed."""
+
+
 class CredentialsEnded(ConnectionFailed):
     """The credentials of a stream have expired, been revoked or changed.
 

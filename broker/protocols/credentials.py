@@ -42,24 +42,30 @@ class ConnectionCredentials:
         self._peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
         self.principal = Principal(self._peer, problem="the client has not logged in")
 
-    async def identify(self, header: str, tenant: str = "") -> Principal:
+    async def identify(
+        self, header: str, tenant: str = "", *, names_tenant: bool = False
+    ) -> Principal:
         """Return the caller with this `authorization` header, even if it is invalid."""
-        found = await self._broker.access.principal(self._peer, header, self._certificate, tenant)
+        found = await self._broker.access.principal(
+            self._peer, header, self._certificate, tenant, names_tenant=names_tenant
+        )
         return self._on_connection(found)
 
-    async def log_in(self, header: str, *, again: bool = False, tenant: str = "") -> None:
+    async def log_in(
+        self, header: str, *, again: bool = False, tenant: str = "", names_tenant: bool = False
+    ) -> None:
         """Set the credentials. Raises Unauthorized or ConnectionFailed.
 
         If they replace earlier ones, they must give the same roles. A plain user name is also
-        sought among the users of `tenant`.
+        sought among the users of `tenant`, and first there if the client's login `names_tenant`.
         """
-        await self._accept(await self.identify(header, tenant), again)
+        await self._accept(await self.identify(header, tenant, names_tenant=names_tenant), again)
 
     async def log_in_user(self, user: UserRecord, verifier: Verifier, *, again: bool) -> None:
         """Like `log_in`, for a client that has proved that it knows the verifier's password."""
         access, found = self._broker.access, Principal(self._peer)
         if access.on:
-            found = access.principal_of_user(self._peer, user, verifier)
+            found = await access.principal_of_user(self._peer, user, verifier)
         await self._accept(self._on_connection(found), again)
 
     def _on_connection(self, found: Principal) -> Principal:

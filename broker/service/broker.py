@@ -443,10 +443,13 @@ class Broker:
         """Raise Unauthorized unless the principal may do the operation on the resource.
 
         The requests of all protocols pass through here. `broker.access.rules` lists the operations.
-        Raises InvalidTopicName if the operation would change an internal topic.
+        Raises InvalidTopicName if the operation would change an internal topic, or ConsumerBusy if
+        it would take the messages of an exclusive queue.
         """
         await self.access.check(principal, operation, resource)
         await self.internal_topics.check(operation, resource)
+        if not principal.is_broker:
+            await self.exchanges.check_not_exclusive(operation, resource)
 
     def _keep_authorized(
         self,

@@ -3,6 +3,6 @@
 - `drivers`: a client of each port, all with one interface.
 - `case`: the tenant, namespace and user with which one rule is checked on one port.
 - `rules`: the register of rules, and the settings that are no rule of a port.
-- `permissions`, `revocations`, `limits`, `tenant_limits`: the checks.
+- `permissions`, `revocations`, `spellings`, `limits`, `tenant_limits`: the checks.
 - `exceptions`: the rules that do not hold on a port, from which the manual's table is generated.
 """

@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppr
 from functools import cached_property, partial
 from http.client import HTTPConnection
 from typing import ClassVar, NamedTuple
+from urllib.parse import quote
 
 import confluent_kafka as kafka
 import grpc
@@ -84,7 +85,7 @@ class Driver(ABC):
         self._by_topic: dict = {}
 
     def _full(self, topic: str) -> str:
-        return f"persistent://{self._namespace}/{topic}"
+        return topic if "://" in topic else f"persistent://{self._namespace}/{topic}"
 
     @contextmanager
     def _refusals(self) -> Iterator[None]:
@@ -106,6 +107,11 @@ class Driver(ABC):
     def publish(self, topic: str, payload: bytes) -> None:
         """Return once the message is stored. Raises Refused."""
         self._guarded(self._publish, topic, payload)
+
+    def publish_with_checks(self, topic: str, payload: bytes) -> None:
+        """Publish in the way for which the broker checks the most permissions each time."""
+        self.declare(topic)
+        self.publish(topic, payload)
 
     def consume(self, topic: str, group: str, *, acknowledge: bool = True) -> Poll:
         """Start a consumer that gets at least the messages from now on. Raises Refused."""
@@ -245,7 +251,8 @@ class Http(Driver):
         return json.loads(text) if text.startswith(("{", "[")) else text
 
     def _messaging(self, topic: str, call: str, body: object):
-        return self._call(f"/messaging/v1/persistent/{self._namespace}/{topic}/{call}", body)
+        path = quote(self._full(topic).replace("://", "/"))
+        return self._call(f"/messaging/v1/{path}/{call}", body)
 
     def _publish(self, topic, payload):
         self._messaging(topic, "publish", {"messages": [{"payload": payload.decode()}]})
@@ -422,7 +429,11 @@ class Kafka(Driver):
         except kafka.KafkaException:  # it is not connected yet, or the machine is busy
             self._metadata_timeout_s = min(2 * self._metadata_timeout_s, WAIT_S / 10)
             return
-        if error and error.name() in ("POLICY_VIOLATION", "TOPIC_AUTHORIZATION_FAILED"):
+        if error and error.name() in (
+            "POLICY_VIOLATION",
+            "TOPIC_AUTHORIZATION_FAILED",
+            "TOPIC_EXCEPTION",
+        ):
             raise kafka.KafkaException(error)
 
     @cached_property
@@ -431,6 +442,23 @@ class Kafka(Driver):
         self._stack.callback(producer.close)
         self._stack.callback(producer.purge)
         return producer
+
+    @cached_property
+    def _transactional(self) -> kafka.Producer:
+        producer = kafka.Producer(self._settings(transactional_id="driver"))
+        self._stack.callback(producer.close)
+        self._stack.callback(producer.purge)
+        producer.init_transactions(WAIT_S)
+        return producer
+
+    def publish_with_checks(self, topic, payload):
+        with self._refusals():
+            producer = self._transactional
+            producer.begin_transaction()
+            for _ in range(5):
+                producer.produce(topic, payload)
+                producer.flush(WAIT_S)
+            producer.commit_transaction(WAIT_S)
 
     def _publish(self, topic, payload):
         producer, results = self._producer, []
@@ -550,9 +578,9 @@ class Amqp(Driver):
         except pika.exceptions.AMQPError as error:
             raise Refused(repr(error), is_denial="ACCESS_REFUSED" in repr(error)) from error
 
-    def declare(self, topic):
-        with self._refusals():
-            self._connection.channel().queue_declare(topic, durable=True)
+    def declare(self, topic, *, exclusive=False):
+        with self._refusals(), self._connection.channel() as channel:
+            channel.queue_declare(topic, durable=True, exclusive=exclusive)
 
     def _publish(self, topic, payload):
         if topic not in self._by_topic or self._by_topic[topic].is_closed:

@@ -80,6 +80,11 @@ ROWS = (
         " retention.",
     ),
     Row(
+        (KAFKA,),
+        ("an ACL holds under both spellings of a queue's name",),
+        "A topic with `%` in its name cannot be used on this port.",
+    ),
+    Row(
         (AMQP, MQTT),
         (
             "a grant's subscription prefix",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from functools import partial
 
 from magnetar.schema_info import SchemaInfo
@@ -18,7 +19,7 @@ from tests.ports.case import (
     denied,
     refusal_of,
 )
-from tests.ports.drivers import Login, Refused
+from tests.ports.drivers import Amqp, Login, Refused
 from tests.ports.rules import rule
 
 SCHEMA = SchemaInfo("AVRO", json.dumps({"type": "record", "name": "Row", "fields": []}))
@@ -244,3 +245,21 @@ for _who, _restrict in (("a service", allow_service), ("a denied user", hide_by_
     rule(f"{_who} cannot describe other topics or groups")(
         partial(describes_no_other, restrict=_restrict)
     )
+
+
+@rule("an exclusive queue belongs to its connection")
+def exclusive_queue(case: Case) -> None:
+    case.admin.permissions.grant(USER, ["admin"], tenant=case.tenant)
+    case.soon_allowed(case.consumes)
+    owner = Amqp(case.cluster, case.namespace, case.login)
+    case.stack.callback(owner.close)
+    owner.declare("private", exclusive=True)
+    owner.publish("private", b"secret")
+    topic = case.admin.queues.get("private", namespace=case.namespace).queue.topic
+    for name in ("private", topic):
+        with suppress(Refused), case.connected() as client:
+            poll = client.consume(name, "queue")
+            assert name != topic, "its topic has accepted a consumer"
+            assert not poll()  # the persistent topic with the queue's name is another one
+    poll = owner.consume("private", GROUP)
+    case.until(lambda: b"secret" in poll(), "the owner gets its message")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -112,3 +113,39 @@ def token_expired(case: Case) -> None:
         else:
             return see_them_stop()
     raise AssertionError("each token expired before its clients had started")
+
+
+@rule("a harmless change to a user under load denies nothing")
+def groups_added(case: Case) -> None:
+    case.grant(*BOTH)
+    case.soon_allowed(case.publishes)
+    confirmed: list[bytes] = []
+    stopped = threading.Event()
+
+    def publish() -> None:
+        while not stopped.is_set():
+            try:
+                with case.connected() as client:
+                    while not stopped.is_set():
+                        payload = b"load %d" % len(confirmed)
+                        client.publish_with_checks(TOPIC, payload)
+                        confirmed.append(payload)
+            except Refused as refused:  # the connection may end
+                assert not refused.is_denial, refused
+
+    def see_progress() -> None:
+        wanted = len(confirmed) + 10
+        case.until(lambda: len(confirmed) >= wanted or load.done(), "the client publishes")
+
+    before = case.stats().messages
+    load = case.in_background(publish)
+    try:
+        for number in range(5):
+            see_progress()
+            case.admin.users.set_groups(USER, [USER_GROUP, f"team-{number}"], tenant=case.tenant)
+        see_progress()
+    finally:
+        stopped.set()
+    load.result()
+    assert case.stats().messages >= before + len(confirmed)
+    case.consumes()

@@ -9,7 +9,7 @@ from metadata.brokers import GRPC, HTTP
 from tenants.permissions import ACTIONS, ADMIN
 from tenants.policies import SETTINGS
 from tenants.tenant_limits import TenantLimits
-from tests.ports import limits, permissions, revocations, tenant_limits  # noqa: F401
+from tests.ports import limits, permissions, revocations, spellings, tenant_limits  # noqa: F401
 from tests.ports.drivers import DRIVERS
 from tests.ports.exceptions import EXCEPTIONS, PORT_NAMES, ROWS
 from tests.ports.rules import NOT_PER_PORT, OF_TENANT, RULES

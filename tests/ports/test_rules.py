@@ -10,7 +10,7 @@ from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationToken
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.protocols.pulsar.cluster import running_cluster
-from tests.ports import limits, permissions, revocations, tenant_limits  # noqa: F401
+from tests.ports import limits, permissions, revocations, spellings, tenant_limits  # noqa: F401
 from tests.ports.case import Case
 from tests.ports.drivers import DRIVERS, WAIT_S, Refused
 from tests.ports.exceptions import EXCEPTIONS

@@ -109,11 +109,13 @@ async def test_a_plain_name_means_the_clusters_user_first(users, session) -> Non
     both, own = await users.create("", "a", "pw"), await users.create("shop", "a", "pw")
     only = await users.create("shop", "b", "pw")
     cache = UserCache(session)
-    assert await cache.find("a", "shop") == both
-    assert await cache.find("shop/a", "public") == own
-    assert await cache.find("b", "shop") == only
-    for name in ("b", "/a", "shop/", "x/shop/a", ""):
-        assert await cache.find(name, "public") is None
+    assert await cache.find("a", "shop") == [both, own]
+    assert await cache.find("a", "shop", names_tenant=True) == [own, both]
+    assert await cache.find("/a", "shop") == [both]
+    assert await cache.find("shop/a", "public") == [own]
+    assert await cache.find("b", "shop") == [only]
+    for name in ("b", "/b", "shop/", "x/shop/a", ""):
+        assert await cache.find(name, "public") == []
 
 
 async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypatch) -> None:
@@ -126,7 +128,7 @@ async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypa
 
     for number in range(3_000):
         for tenant in ("shop", f"t{number}"):
-            assert await cache.find(f"u{number}", tenant) is None
+            assert await cache.find(f"u{number}", tenant) == []
             assert await cache.access_key(tenant, f"k{number}") is None
 
     assert len(watched) <= 3 * 256 + 2 and not changes

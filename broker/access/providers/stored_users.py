@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 
 from broker.access.fair_checks import FairChecks, tenant_of
@@ -12,7 +12,7 @@ from broker.access.stored_identity import StoredIdentity
 from broker.settings import AuthenticationLimits
 from magnetar.identity import Credentials, Identity
 from magnetar.topic import DEFAULT_TENANT
-from metadata.users import Password, Verifier
+from metadata.users import Password, UserRecord, Verifier
 from tenants.imported_hashes import matcher_of
 from tenants.passwords import HASH_NAMES, ITERATIONS, SALT_BYTES, derive_verifier
 from tenants.users import UserCache
@@ -43,10 +43,17 @@ class StoredUsersProvider(PasswordProvider):
         named = credentials.username.rpartition("/")[0] or tenant
         share = await tenant_of(self._users, named)
         with self._checks.admitted(share, peer, credentials.username) as source:
-            user = await self._users.find(credentials.username, tenant)
-            check = partial(_matching, user.passwords if user else (), credentials.password)
-            secret = await self._checks.run(share, check, source)
-        return StoredIdentity.of(user, secret) if user and secret else None
+            users = await self._users.find(
+                credentials.username, tenant, names_tenant=credentials.names_tenant
+            )
+            # Only a connection that has a tenant can mean its user as well as the cluster's.
+            candidates: Sequence[UserRecord | None] = users if credentials.tenant else users[:1]
+            for user in candidates or [None]:
+                check = partial(_matching, user.passwords if user else (), credentials.password)
+                secret = await self._checks.run(share, check, source)
+                if user and secret:
+                    return await StoredIdentity.proved(self._users, user, secret)
+        return None
 
     async def is_current(self, identity: Identity) -> bool:
         """Return False for a stored user's identity that is out of date. Hashes nothing."""

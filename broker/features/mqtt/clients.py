@@ -306,7 +306,8 @@ class Clients:
                 f"limit of sessions reached ({self._limits.max_sessions:,} per topic; setting"
                 " mqtt.max_sessions); use another topic",
             )
-        if session.opened.role not in ("", wanted.role) and not wanted.is_administrator:
+        is_own = session.opened.role in ("", wanted.role, wanted.former_role)
+        if not is_own and not wanted.is_administrator:
             return Refusal(
                 Reason.NOT_AUTHORIZED,
                 f"client id {quoted(wanted.client_id)} belongs to another role; use another id",

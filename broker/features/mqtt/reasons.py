@@ -9,6 +9,7 @@ from broker.api.requests import (
     ClosedByAdministrator,
     ConnectionReplaced,
     CredentialsEnded,
+    LoginOutdated,
     TooManyConnections,
 )
 from magnetar.errors import (
@@ -64,6 +65,8 @@ def reason_of(error: MagnetarError) -> Reason:
             return Reason.QUOTA_EXCEEDED
         case CredentialsEnded():
             return Reason.MAXIMUM_CONNECT_TIME
+        case LoginOutdated():
+            return Reason.SERVER_UNAVAILABLE
         case Unauthorized():
             return Reason.NOT_AUTHORIZED
         case BacklogQuotaExceeded() | MessageTooLarge() | ProducerBusy() | ConsumerBusy():

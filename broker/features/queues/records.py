@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, unique
 from typing import Final
 
@@ -56,6 +56,7 @@ class _Kind(IntEnum):
     DEFAULTS = 104
     TTL_HISTORY = 105
     MQTT_JOIN = 106
+    QUEUE_WITH_DECLARER = 107
 
 
 class QueueStore:
@@ -104,6 +105,8 @@ def _write(record: QueueRecord) -> Writer:
         case Change(Exchange() as one):
             flags = one.durable, one.auto_delete, one.internal
             out = Writer(_Kind.EXCHANGE).values(one.name, one.type, *flags, one.arguments)
+        case Change(Queue() as queue) if queue.declarer:
+            out = _write_queue(_Kind.QUEUE_WITH_DECLARER, queue).values(queue.declarer)
         case Change(Queue() as queue):
             out = _write_queue(_Kind.QUEUE, queue)
         case Change(Binding() as binding):
@@ -167,6 +170,9 @@ def _read_ttls(data: Reader) -> TtlHistory:
 _READERS: Final[dict[int, Callable[[Reader], QueueRecord]]] = {
     _Kind.EXCHANGE: lambda data: Change(_read_exchange(data), _flag(data)),
     _Kind.QUEUE: lambda data: Change(_read_queue(data), _flag(data)),
+    _Kind.QUEUE_WITH_DECLARER: lambda data: Change(
+        replace(_read_queue(data), declarer=data.text()), _flag(data)
+    ),
     _Kind.BINDING: lambda data: Change(_read_binding(data), _flag(data)),
     _Kind.POLICY: lambda data: Change(_read_policy(data), _flag(data)),
     _Kind.DEFAULTS: lambda data: Change(_read_defaults(data), _flag(data)),

@@ -16,8 +16,17 @@ from typing import Final
 
 from broker.access.context import acting_as
 from broker.access.pattern_rules import ANY_PATTERN, DEFAULT_EXCHANGE
-from broker.access.rules import CONSUME, PRODUCE, SET_LIMITS, Resource, namespace_resource
+from broker.access.rules import (
+    CONSUME,
+    PRODUCE,
+    RULES,
+    SET_LIMITS,
+    Need,
+    Resource,
+    namespace_resource,
+)
 from broker.api.connection import RevocableSession
+from broker.api.internal_topics import is_temporary_queue, may_be_internal
 from broker.api.requests import NotPermitted, Principal
 from broker.cluster.links.link_pb2 import Conditions, Count
 from broker.features.context import RequestContext
@@ -27,14 +36,13 @@ from broker.features.queues.exchanges.queue_link import QueueLink
 from broker.features.queues.exchanges.router import Router
 from broker.features.queues.existing_topics import changes_what_is_kept
 from broker.features.queues.limits import max_body_bytes
-from broker.features.queues.routing.deaths import as_published
+from broker.features.queues.routing.deaths import Reason, as_published, dead_letter
 from broker.features.queues.routing.matchers import Condition
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.names import (
     exchange_topic,
     named_topic,
-    queue_name,
-    queue_topic,
+    queue_with_topic,
     topology_topic,
 )
 from broker.features.queues.routing.policies import Defaults, Policy
@@ -53,6 +61,7 @@ from broker.features.queues.routing.values import (
     MatchType,
     Queue,
     QueueCounts,
+    QueueState,
 )
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
@@ -69,7 +78,7 @@ from magnetar.errors import (
 )
 from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import TopicName
-from metadata.levels import QUEUE_POLICIES
+from metadata.levels import QUEUE_DECLARERS, QUEUE_POLICIES
 from tenants import pattern_permissions as patterns
 from tenants.acl_index import WRITE
 from tenants.errors import NamespaceNotFound
@@ -80,6 +89,12 @@ FIND_TIMEOUT_S: Final = 2.0
 RETRY_S: Final = 0.01
 GENERATED_PREFIX: Final = "amq.gen-"
 
+_ONLY_FOR_HOLDER: Final = frozenset(
+    {operation for operation, need in RULES.items() if need is Need.CONSUME}
+    - {"subscriptions.list", "subscriptions.stats", "schedule.list"}
+    | {"topics.truncate", "topics.terminate"}
+)
+"""The operations that show, take or delete a topic's messages."""
 _REWRITTEN: Final = frozenset(("BCC", "x-death"))
 """The headers that make `store` change a message."""
 
@@ -140,17 +155,28 @@ class ExchangeRequests:
         async with self.in_time():
             return await self.router.topology(namespace)
 
+    async def check_not_exclusive(self, operation: str, resource: Resource) -> None:
+        """Raise QueueLocked if a request would read or delete an exclusive queue's messages."""
+        if operation in _ONLY_FOR_HOLDER and may_be_internal(resource.topic):
+            topic = TopicName.parse(resource.topic)
+            if is_temporary_queue(topic) and (queue := await self._queue_of(topic)):
+                queue.check_holder("")
+
     async def _find_queue(self, topic: TopicName) -> str:
+        queue = await self._queue_of(topic)
+        return queue.name if queue and queue.state is QueueState.ACTIVE else ""
+
+    async def _queue_of(self, topic: TopicName) -> Queue | None:
         namespace = f"{topic.tenant}/{topic.namespace}"
         try:
             async with asyncio.timeout(FIND_TIMEOUT_S):
-                queue = (await self._declared(namespace)).active(queue_name(topic))
+                queues = (await self._declared(namespace)).queues
         except TimeoutError:
             raise ConnectionFailed(
                 f"cannot check the permission now: the queues of {namespace} are not loaded; try"
                 " again"
             ) from None
-        return queue.name if queue and queue_topic(namespace, queue) == topic else ""
+        return queue_with_topic(topic, queues)
 
     async def _update(
         self, namespace: str, change: Change, conditions: Conditions | None = None
@@ -389,6 +415,9 @@ class ExchangeRequests:
         async with self.in_time():
             if wanted.is_temporary:
                 wanted = replace(wanted, incarnation=self._context.membership.me().incarnation)
+            has_dead_letters = wanted.declared.dead_letter_exchange is not None
+            if has_dead_letters and self._context.level() >= QUEUE_DECLARERS:
+                wanted = replace(wanted, declarer=principal.role)
             while True:  # an equal queue may turn out to be deleted, or to have ended
                 try:
                     return await self._declare(namespace, wanted)
@@ -475,17 +504,30 @@ class ExchangeRequests:
         for key in message.routing_keys if not message.exchange else [""]:
             await self.may_publish(principal, namespace, message.exchange, key)
 
-    async def check_routed(self, principal: Principal, namespace: str, queues: list[Queue]) -> None:
-        """Raise Unauthorized if an ACL denies the caller writing to one of a message's queues."""
+    async def check_routed(
+        self, principal: Principal, namespace: str, queues: list[Queue], messages: list[Message]
+    ) -> None:
+        """Raise Unauthorized if an ACL denies the caller writing to one of the messages' queues.
+
+        That includes the queues behind the dead-letter exchanges that the caller has declared.
+        """
         access = self._access
-        if access.on and await access.has_denials(
+        if not access.on or not await access.has_denials(
             principal, WRITE, Resource.named(namespace=namespace)
         ):
-            for queue in queues:
-                if queue.holds_delayed:
-                    await self._check_any_queue(principal, namespace)
-                name = DEFAULT_TOPIC if queue is MQTT_SESSIONS else queue.name
-                await access.check_not_denied(principal, PRODUCE, queue_resource(namespace, name))
+            return
+        reached = {queue.name: queue for queue in queues}
+        if any(queue.declarer for queue in queues):
+            roles = {principal.role, await access.former_role(principal)} - {""}
+            async with self.in_time():
+                topology = await self.router.topology(namespace)
+            for message in messages:
+                reached |= _dead_letter_queues(topology, queues, message, roles)
+        for queue in reached.values():
+            if queue.holds_delayed:
+                await self._check_any_queue(principal, namespace)
+            name = DEFAULT_TOPIC if queue is MQTT_SESSIONS else queue.name
+            await access.check_not_denied(principal, PRODUCE, queue_resource(namespace, name))
 
     async def _check_any_queue(self, principal: Principal, namespace: str) -> None:
         """A message that is routed later, without its publisher, can reach any queue."""
@@ -612,10 +654,34 @@ class ExchangeRequests:
         check_size(len(message.body), await self.open_namespace(principal, namespace))
         async with self.in_time():
             if queues := await self.route(namespace, message, is_mandatory=True):
-                await self.check_routed(principal, namespace, queues)
+                await self.check_routed(principal, namespace, queues, [message])
                 store = partial(self.store, namespace, [*queues], message)
                 await done(partial(store, on_unroutable=queues.clear))
         return queues
+
+
+def _dead_letter_queues(
+    topology: Topology, queues: list[Queue], message: Message, declarers: set[str]
+) -> dict[str, Queue]:
+    """Return the queues that a message can reach as a dead letter of these roles' queues."""
+    found: dict[str, Queue] = {}
+    visited: set[tuple[str, ...]] = set()
+    remaining = [(queue, message) for queue in queues]
+    while remaining:
+        queue, letter = remaining.pop()
+        exchange = queue.rules.dead_letter_exchange
+        step = (queue.name, *letter.routing_keys)
+        if exchange is None or queue.declarer not in declarers or step in visited:
+            continue
+        visited.add(step)
+        key = queue.rules.dead_letter_routing_key
+        letter = dead_letter(
+            letter, queue.name, Reason.EXPIRED, now_ms=0, exchange=exchange, key=key
+        )
+        for target in topology.route(exchange, letter):
+            found[target.name] = target
+            remaining.append((target, letter))
+    return found
 
 
 def check_size(size_bytes: int, max_bytes: int) -> None:

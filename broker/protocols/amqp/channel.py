@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from broker.api.refusal import Refusal
+from broker.api.requests import CredentialsEnded, LoginOutdated
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.consuming import Consuming
 from broker.protocols.amqp.declarations import Declarations
@@ -67,6 +68,8 @@ class Channel:
 
     def fail(self, error: MagnetarError, method: Method | None = None) -> None:
         """Close the channel, or the connection if the error calls for that."""
+        if isinstance(error, LoginOutdated):
+            error = CredentialsEnded(str(error))
         code, text = described(error)
         if self.is_closing:
             return

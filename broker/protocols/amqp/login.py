@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from broker.access.rules import Resource
 from broker.api.refusal import Refusal
+from broker.api.requests import NotPermitted
 from broker.features.queues.routing.table import decode_table, encode_table
 from broker.protocols.amqp.client import MAX_FRAME_BYTES, MIN_FRAME_BYTES, Client
 from broker.protocols.amqp.errors import Code
@@ -70,6 +71,15 @@ async def shake_hands(
     client.namespace = full_namespace(host.removeprefix("/"))
     if needs_host:
         await _log_in(client, header)
+    own_tenant = client.principal.tenant
+    if own_tenant not in ("", client.namespace.partition("/")[0]):
+        try:  # before the lookup, so that the answer does not tell whether the namespace exists
+            namespace = Resource.named(namespace=client.namespace)
+            await client.broker.access.check(client.principal, "exchanges.list", namespace)
+        except NotPermitted as error:
+            raise Refusal(
+                Code.NOT_ALLOWED, f"access to vhost {quoted(host)} refused: {error}"
+            ) from None
     try:
         client.max_message_bytes = await client.requests.open_namespace(
             client.principal, client.namespace

@@ -159,7 +159,9 @@ class Publishing:
         for queues, same in groupby(routes):
             start, end = end, end + len([*same])
             self._count(messages[start], end - start, sum(body_sizes[start:end]))
-            await requests.check_routed(client.principal, client.namespace, queues)
+            await requests.check_routed(
+                client.principal, client.namespace, queues, messages[start:end]
+            )
             self._store_all(queues, messages[start:end], sizes[start:end])
         return True
 
@@ -254,7 +256,7 @@ class Publishing:
             queues = client.requests.route_now(client.namespace, message, is_mandatory=is_mandatory)
         if queues is None:
             queues = await self._route_when_possible(message, is_mandatory)
-        await client.requests.check_routed(client.principal, client.namespace, queues)
+        await client.requests.check_routed(client.principal, client.namespace, queues, [message])
         self._published = number = self._published + 1
         if queues:
             client.pending_bytes += (size_bytes := message.size_bytes)

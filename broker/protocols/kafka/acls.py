@@ -72,7 +72,7 @@ class Acls:
         results, valid = [wire.CreatedAcl() for _ in request.acls], list[Acl]()
         for one, result in zip(request.acls, results, strict=True):
             try:
-                valid.append(_acl(one))
+                valid.append(_acl(one, self._client.namespace.tenant))
             except InvalidArgument as error:
                 result.error, result.message = described(error, ACLS)
         try:
@@ -122,8 +122,8 @@ def _fields(given: wire.NewAcl | wire.DescribeAclsRequest) -> tuple[str, ...]:
     )
 
 
-def _acl(given: wire.NewAcl) -> Acl:
-    check_acl(acl := Acl(*_fields(given)))
+def _acl(given: wire.NewAcl, tenant: str) -> Acl:
+    check_acl(acl := Acl(*_fields(given)), tenant)
     return acl
 
 

@@ -63,7 +63,7 @@ class Login:
         """Accept the client at once if it needs no SASL."""
         client = self._client
         found = await client.credentials.identify("")
-        if await client.broker.access.allows(found, "cluster.get", Resource()):
+        if await client.broker.access.is_logged_in(found):
             client.credentials.principal, self.is_done = found, True
 
     async def check(self) -> None:
@@ -123,7 +123,9 @@ class Login:
         header, named = (_plain if self._mechanism == PLAIN else _bearer)(message)
         namespace = _namespace(named)
         self._check_namespace(namespace)
-        await self._client.credentials.log_in(header, again=self.is_in_use, tenant=namespace.tenant)
+        await self._client.credentials.log_in(
+            header, again=self.is_in_use, tenant=namespace.tenant, names_tenant=bool(named)
+        )
         await self._finish(namespace)
         return b""
 
@@ -132,7 +134,8 @@ class Login:
         exchange = ScramExchange(HASH_NAMES[mechanism], first)
         named, name = _split_user(exchange.username)
         namespace = _namespace(named)
-        user = await access.find_user(name, namespace.tenant)
+        users = await access.find_users(name, namespace.tenant, names_tenant=bool(named))
+        user = next((user for user in users if user.verifiers(mechanism)), None)
         invented = access.scram.invented(mechanism, name, namespace.tenant)
         verifiers = (user.verifiers(mechanism) if user else ()) or (invented,)
         self._challenged = _Challenged(exchange, namespace, name, user, verifiers)

@@ -61,7 +61,7 @@ async def log_in(
     try:
         topic, user = topic_and_user(login.user)
         header = password_header(user, login.password) if login.password else ""
-        await credentials.log_in(header, tenant=topic.tenant)
+        await credentials.log_in(header, tenant=topic.tenant, names_tenant=user != login.user)
         await broker.internal_topics.refuse("connect to", topic)
     except NotPermitted:
         raise
@@ -76,6 +76,7 @@ async def log_in(
     if will.topic and not rights.allow(PRODUCE, will.topic):
         raise broker.mqtt.refusal(principal, PRODUCE, topic, will.topic, connect.client_id)
     connect.role, connect.is_administrator = principal.role, rights.is_administrator
+    connect.former_role = await broker.access.former_role(principal)
     connect.is_confined = CONSUME in rights.filters
     connect.readable.extend(rights.filters.get(CONSUME, ()))
     return Accepted(principal, topic, rights)

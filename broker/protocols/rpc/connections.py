@@ -86,7 +86,7 @@ class StreamConnections:
     async def stream(self, context: Context, principal: Principal) -> AsyncIterator[Principal]:
         """Yield the principal with its connection. Raises TooManyConnections."""
         is_client = not (principal.is_broker or principal.via)
-        if not (is_client and await self._access.allows(principal, "cluster.get", Resource())):
+        if not (is_client and await self._access.is_logged_in(principal)):
             yield principal  # without valid credentials, its request will be refused
             return
         with self.call(context) as peer:

@@ -152,7 +152,7 @@ class BrokerService:
             if not pb.HelloRequest.FromString(frame).list_brokers:
                 return []
             principal = await principal_of(access, context)
-            if not await access.allows(principal, "cluster.get", Resource()):
+            if not await access.is_logged_in(principal):
                 return []
         except (DecodeError, MagnetarError):
             return []

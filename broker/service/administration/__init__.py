@@ -27,6 +27,7 @@ Modules, in reading order:
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four
 - `suspended_expiry`: finds where expiry is suspended, for a diagnosis
+- `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
 - `store_check`: checks a broker's object store for a diagnosis
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
 - `groups`: Kafka's consumer groups and share groups

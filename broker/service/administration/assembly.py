@@ -32,6 +32,7 @@ from broker.service.administration.failover import Failover
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import RoutedGroups
 from broker.service.administration.groups.shares import ShareAdministration
+from broker.service.administration.inactive_permissions import InactivePermissions
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
 from broker.service.administration.operation_values import PeerAdministration
@@ -222,6 +223,7 @@ def administration_of(
             topics.topics,
             cluster,
             OutdatedConfigs(broker, store),
+            InactivePermissions(broker, store),
             limits,
             groups,
             queues,

@@ -11,6 +11,7 @@ from broker.access.rules import STATS, Resource
 from broker.service.administration import suspended_expiry
 from broker.service.administration.cluster_view import ClusterUsage, ClusterView
 from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.inactive_permissions import InactivePermissions
 from broker.service.administration.local_inspection import MAX_SUSPECTS
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
@@ -59,6 +60,7 @@ class Diagnosis:
         topics: RoutedTopics,
         cluster: ClusterView,
         outdated: OutdatedConfigs,
+        inactive: InactivePermissions,
         limits: AdministeredLimits,
         groups: GroupListing,
         queues: QueueLists,
@@ -71,6 +73,7 @@ class Diagnosis:
         self._topics = topics
         self._cluster = cluster
         self._outdated = outdated
+        self._inactive = inactive
 
     async def findings(
         self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
@@ -104,6 +107,8 @@ class Diagnosis:
         )
         if not topic:
             found += await self._of_backups()
+            if with_gaps:
+                found += await self._inactive_permissions()
             suspects = _whole_topics(one for report in reports for one in report.topics)
             if any(one.groups for one in suspects):
                 suspects = [*await self._groups.with_members(suspects)]
@@ -156,6 +161,15 @@ class Diagnosis:
         except (TimeoutError, MagnetarError) as error:
             return [not_checked("the backups", str(error) or "timeout", NOTE)]
         return [*backup_rules.of_backups(record, self._broker.clock.wall_ms())]
+
+    async def _inactive_permissions(self) -> list[Finding]:
+        found: list[Finding] = []
+        try:
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
+                await self._inactive.add_all(found)
+        except (TimeoutError, MagnetarError) as error:
+            found.append(not_checked("some permissions", str(error) or "timeout", NOTE))
+        return found
 
     async def _gaps(self, is_wanted: bool) -> list[Finding]:
         return gaps_in(await self._cluster.usage()) if is_wanted else []

@@ -7,6 +7,7 @@ statistics.
 - `server_rules`: brokers, bookies, ledgers and peer clusters
 - `backup_rules`: backups that fail, or that hold up deletions
 - `refusal_rules`: clients that keep being refused
+- `permission_rules`: permissions that do not apply to whom they name
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed
 - `offload_rules`: uploads, reads and deletions that fail at the object store

@@ -51,6 +51,7 @@ class Code(StrEnum):
     MESSAGES_UNREADABLE = auto()
     BROKER_DOWN = auto()
     PROTOCOL_MISSING = auto()
+    PERMISSION_INACTIVE = auto()
     ACCESS_REFUSED = auto()
     DEAD_LETTERS_BLOCKED = auto()
     DEAD_LETTERS_LOST = auto()

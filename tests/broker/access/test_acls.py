@@ -173,7 +173,7 @@ async def test_an_invalid_acl_stores_nothing(acls, wrong):
 
 
 async def test_acls_are_limited_and_wait_for_the_upgrade(session, acls):
-    for count, width in ((MAX_ACLS, 1), (300, 1_000)):
+    for count, width in ((MAX_ACLS, 1), (1_200, 250)):
         with pytest.raises(InvalidArgument, match="the limits are"):
             await acls.create(SALES, [replace(SECRET, name=f"{x:{width}}") for x in range(count)])
     with pytest.raises(NotSupported):

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from hashlib import sha256
-from typing import Final
+from collections.abc import Iterable, Mapping
 from urllib.parse import unquote
 
-from broker.api.internal_topics import EXCHANGE_PREFIX, TEMPORARY_PREFIX, TOPOLOGY_TOPIC
+from broker.api.internal_topics import (
+    EXCHANGE_PREFIX,
+    TEMPORARY_PREFIX,
+    TOPOLOGY_TOPIC,
+    is_temporary_queue,
+)
 from broker.features.queues.routing.values import DELAYED_PREFIX, Queue
 from magnetar.mqtt_filters import DEFAULT_TOPIC
-from magnetar.topic import MAX_NAME_BYTES, TopicName
-
-_RESERVED: Final = re.compile(r"^_(?=_)|^\.(?=\.?$)|-(?=partition-\d+$)|[%/\s]")
+from magnetar.topic import TopicName
+from tenants.queue_names import SHORTENED, escaped, fitted
 
 
 def topology_topic(namespace: str) -> TopicName:
@@ -28,21 +29,21 @@ def mqtt_topic(namespace: str) -> TopicName:
 
 def exchange_topic(namespace: str, name: str) -> TopicName:
     """Return the topic by which grants name an exchange. It stores any delayed messages."""
-    return _topic(namespace, EXCHANGE_PREFIX + _escaped(name))
+    return _topic(namespace, EXCHANGE_PREFIX + escaped(name))
 
 
 def named_topic(namespace: str, name: str) -> TopicName:
     """Return the topic by which grants name a queue. It stores the queue unless it is in memory."""
     if name.startswith(DELAYED_PREFIX):
         return exchange_topic(namespace, name.removeprefix(DELAYED_PREFIX))
-    return _topic(namespace, _escaped(name))
+    return _topic(namespace, escaped(name))
 
 
 def queue_topic(namespace: str, queue: Queue) -> TopicName:
     """Return the topic with a queue's messages. It is non-persistent for a queue in memory."""
     if not queue.incarnation:
         return named_topic(namespace, queue.name)
-    local = f"{TEMPORARY_PREFIX}{queue.incarnation}-{queue.generation}-{_escaped(queue.name)}"
+    local = f"{TEMPORARY_PREFIX}{queue.incarnation}-{queue.generation}-{escaped(queue.name)}"
     return _topic(namespace, local, persistent=False)
 
 
@@ -54,24 +55,23 @@ def queue_name(topic: TopicName) -> str:
     return unquote(local)
 
 
+def queue_with_topic(topic: TopicName, queues: Mapping[str, Queue]) -> Queue | None:
+    """Return the queue whose messages a topic stores. `queues` are its namespace's, by name."""
+    namespace = f"{topic.tenant}/{topic.namespace}"
+    candidates = [queues.get(queue_name(topic))]
+    if SHORTENED in topic.local and is_temporary_queue(topic):
+        generation = int(topic.local.split("-")[2])
+        candidates = [queue for queue in queues.values() if queue.generation == generation]
+    return next(
+        (queue for queue in candidates if queue and queue_topic(namespace, queue) == topic), None
+    )
+
+
 def delayed_topics(namespace: str, queues: Iterable[Queue]) -> set[str]:
     """Return the full names of the topics that hold the messages of delayed exchanges."""
     return {queue_topic(namespace, one).full for one in queues if one.holds_delayed}
 
 
 def _topic(namespace: str, local: str, *, persistent: bool = True) -> TopicName:
-    if len(encoded := local.encode()) > MAX_NAME_BYTES:
-        local = f"{encoded[:200].decode(errors='ignore')}%%{sha256(encoded).hexdigest()[:32]}"
     tenant, _, name = namespace.partition("/")
-    return TopicName(persistent, tenant, name, local)
-
-
-def _escaped(name: str) -> str:
-    name = _RESERVED.sub(lambda found: _percent(found[0]), name)
-    return (
-        name if name.isprintable() else "".join(x if x.isprintable() else _percent(x) for x in name)
-    )
-
-
-def _percent(character: str) -> str:
-    return "".join(f"%{byte:02X}" for byte in character.encode())
+    return TopicName(persistent, tenant, name, fitted(local))

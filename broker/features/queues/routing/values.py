@@ -200,6 +200,8 @@ class Queue:
     state: QueueState = QueueState.ACTIVE
     policies: Policies = field(default=NO_POLICIES, compare=False, repr=False)
     """Those of its namespace. They are stored in the topology, and not with the queue."""
+    declarer: str = field(default="", compare=False)
+    """The role that declared it with a dead-letter exchange. Only the topology stores it."""
 
     def under(self, policies: Policies) -> Queue:
         """Return the same queue with these policies."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from base64 import b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from importlib.resources import files
@@ -15,7 +16,7 @@ from zlib import crc32
 from aiohttp import web
 
 from broker.access.rules import RULES, Resource
-from broker.api.requests import NotPermitted, NotServing, Principal
+from broker.api.requests import LoginOutdated, NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.console.addresses import requested_address
 from broker.protocols.http.console.page import (
@@ -154,9 +155,10 @@ class _Request:
             self._principal = await principal_of(
                 self._broker.access, self._request, self._session.authorization
             )
-            self._is_superuser = await self._broker.access.allows(
-                self._principal, "policies.get", Resource()
-            )
+            with suppress(LoginOutdated):  # it can still sign in
+                self._is_superuser = await self._broker.access.allows(
+                    self._principal, "policies.get", Resource()
+                )
             if is_post and (name in ACTIONS or name in (SIGN_IN, SIGN_OUT)):
                 return await self._post(name, await self._form(ACTIONS.get(name)))
             if self._request.method in ("GET", "HEAD"):

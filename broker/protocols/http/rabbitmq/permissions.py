@@ -19,9 +19,21 @@ SET: Final = "permissions.set"
 ONE: Final = "permissions/{vhost}/{user}"
 
 
-def _role(call: Call, namespace: str) -> str:
+async def _role(call: Call, namespace: str) -> str:
     """Return the path's user, which may be given as TENANT/NAME, as a role in the namespace."""
-    return call.path["user"].removeprefix(f"{namespace.partition('/')[0]}/")
+    tenant = namespace.partition("/")[0]
+    given = call.path["user"]
+    name = given.removeprefix(f"{tenant}/")
+    if "/" in name or len(await call.broker.access.find_users(name, tenant)) > 1:
+        return given  # the plain name would also be that of the cluster's user
+    return name
+
+
+async def _held(call: Call, namespace: str) -> tuple[PatternPermission, ...]:
+    patterns = call.api.pattern_permissions
+    if "user" not in call.path:
+        return await patterns.list(namespace)
+    return await patterns.of_role(namespace, await _role(call, namespace))
 
 
 async def _found(call: Call) -> list[Json]:
@@ -31,11 +43,7 @@ async def _found(call: Call) -> list[Json]:
     found = []
     for namespace in namespaces:
         with suppress(ResourceNotFound):  # it was deleted meanwhile
-            found += [
-                permission_fields(namespace, one)
-                for one in await call.api.pattern_permissions.list(namespace)
-                if "user" not in call.path or _role(call, namespace) == one.role
-            ]
+            found += [permission_fields(namespace, one) for one in await _held(call, namespace)]
     return found
 
 
@@ -52,17 +60,20 @@ async def _get(call: Call) -> Json:
 async def _put(call: Call) -> Reply:
     """The user need not be stored, because a token or a certificate can have its name."""
     call.require(*KINDS)
-    role = _role(call, call.namespace)
+    role = await _role(call, call.namespace)
     permission = PatternPermission(role, *(call.field(one, "") for one in KINDS))
     try:
-        before = await call.api.pattern_permissions.set(call.namespace, permission)
+        before = await _held(call, call.namespace)
+        await call.api.pattern_permissions.set(call.namespace, permission)
     except ResourceNotFound as error:
         raise InvalidArgument(f"vhost_or_user_not_found: {error}") from None
-    return stored(is_new=permission.role not in before)
+    return stored(is_new=not before)
 
 
 async def _delete(call: Call) -> None:
-    if not await call.api.pattern_permissions.delete(call.namespace, _role(call, call.namespace)):
+    if not await call.api.pattern_permissions.delete(
+        call.namespace, await _role(call, call.namespace)
+    ):
         raise _not_found(call)
 
 

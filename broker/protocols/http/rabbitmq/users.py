@@ -42,19 +42,22 @@ def on_user(path: Path, principal: Principal) -> Resource:
     return Resource(user_of(path, principal)[0])
 
 
-def _roles(tenant: str, name: str) -> set[str]:
-    return {name, tenant_role(tenant, name)}
+def _roles(tenant: str, name: str) -> tuple[str, str]:
+    """The plain name is first, since a removal from the role is refused while only that has it."""
+    return name, tenant_role(tenant, name)
 
 
 async def _administrators(call: Call, tenant: str) -> set[str]:
-    return {*(await call.api.tenants.get_tenant(tenant)).admin_roles}
+    return {*await call.api.tenants.administrators(tenant)}
 
 
 def _described(call: Call, user: UserRecord, administrators: set[str]) -> Json:
     tenant, name = user.tenant, user.name
     return {
         "name": name if tenant == _home(call.principal) else f"{tenant}/{name}",
-        "tags": shown_tags(user, is_administrator=bool(_roles(tenant, name) & administrators)),
+        "tags": shown_tags(
+            user, is_administrator=not administrators.isdisjoint(_roles(tenant, name))
+        ),
         "limits": {},
     }
 
@@ -88,7 +91,9 @@ async def _set_monitoring(call: Call, tenant: str, name: str, *, wanted: bool) -
     patterns, empty = call.api.pattern_permissions, PatternPermission(name)
     for namespace in await call.api.tenants.list_namespaces(tenant):
         with suppress(ResourceNotFound):  # it was deleted meanwhile
-            held = [one for one in await patterns.list(namespace) if one.role == name]
+            held = [
+                one for one in await patterns.stored(namespace) if one.role in _roles(tenant, name)
+            ]
             if wanted and not held:
                 await patterns.set(namespace, empty)
             elif not wanted and held == [empty]:
@@ -96,7 +101,8 @@ async def _set_monitoring(call: Call, tenant: str, name: str, *, wanted: bool) -
 
 
 async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
-    held = _roles(tenant, name) & await _administrators(call, tenant)
+    administrators = await _administrators(call, tenant)
+    held = [role for role in _roles(tenant, name) if role in administrators]
     if wanted and not held:
         await call.api.permissions.grant(tenant_role(tenant, name), ["admin"], tenant=tenant)
     for role in () if wanted else held:

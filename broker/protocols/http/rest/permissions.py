@@ -81,8 +81,8 @@ def _topic(call: Call) -> str:
 
 async def _grants_of_role(call: Call) -> dict[str, Permission]:
     """Return the role's grants by topic. The key of the namespace's grant is ""."""
-    found = await call.administration.permissions.list(namespace=call.namespace)
-    return {one.topic: one for one in found if one.role == call.path["role"]}
+    found = await call.administration.permissions.of_role(call.namespace, call.path["role"])
+    return {grant.topic: grant for grant in found}
 
 
 async def _list(call: Call) -> dict[str, list[str]]:

@@ -29,6 +29,7 @@ from magnetar.admin.topic_values import TopicStats
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.runtime.clock import yield_to_loop
 from metadata.brokers import AMQP, MQTT, ROCKETMQ
+from tenants.spellings import role_spelling
 
 SHOWN_TOPICS: Final = 20
 SHARING_PROTOCOLS: Final = f"{AMQP},{MQTT},{ROCKETMQ}"
@@ -68,7 +69,7 @@ class ConnectionFilter:
             return True
         if not (home := principal.tenant):
             return False
-        return self.user == f"{home}/{principal.name}" or (
+        return role_spelling(home, self.user) == principal.role or (
             (self.tenant, self.user) == (home, principal.name)
         )
 

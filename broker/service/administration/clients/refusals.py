@@ -47,9 +47,10 @@ async def described(broker: Broker, request: RefusedRequest) -> Refusal:
     )
     if refusal.reason == WRONG_PASSWORD and refusal.user:
         with suppress(MagnetarError):
-            user = await broker.access.find_user(refusal.user, refusal.tenant or DEFAULT_TENANT)
-            if user is None:
+            users = await broker.access.find_users(refusal.user, refusal.tenant or DEFAULT_TENANT)
+            if not users:
                 return replace(refusal, cause=UNKNOWN_USER)
+            user = users[-1]
             if user.tenant and user.tenant == refusal.tenant:
                 return replace(refusal, user=tenant_role(user.tenant, user.name))
     return refusal

@@ -23,10 +23,11 @@ from magnetar.topic import check_name
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRepository
 from metadata.users import UserRecord, UserRepository
-from tenants.acl_index import ANY, USER
+from tenants.acl_index import ANY
 from tenants.administration import tenant_not_found
 from tenants.permissions import ADMIN
 from tenants.roles import check_roles, split_role, tenant_role
+from tenants.spellings import USER, plain_name, role_spelling, without_copies
 from tenants.users import user_name
 
 READS_AT_ONCE: Final = 32
@@ -94,7 +95,8 @@ class Roles:
         check_roles([user])
         home, name = split_role(user)
         if not home and "/" in user:
-            home, _, name = user.partition("/")
+            home = user.partition("/")[0]
+            name = plain_name(home, user)
         record = None
         if not home:
             record = await self._stored("", name) or await self._stored(tenant, name)
@@ -142,9 +144,13 @@ def holders_of(
     """Return the permissions that apply to a caller."""
     found = []
     for one in permissions:
-        names = principal.names_in(one.place.partition("/")[0])
-        if one.holder in names or (names and one.acl is not None and one.holder == ANY):
-            found.append(replace(one, direct=one.holder in (principal.role, principal.name)))
+        tenant = one.place.partition("/")[0]
+        names = principal.names_in(tenant)
+        holder = one.holder
+        if holder not in names and one.acl is not None and one.acl.permission == "deny":
+            holder = role_spelling(tenant, holder)
+        if holder in names or (names and one.acl is not None and holder == ANY):
+            found.append(replace(one, direct=holder in (principal.role, principal.name)))
     return tuple(found)
 
 
@@ -158,7 +164,10 @@ def _held_in(record: NamespaceRecord) -> Iterator[HeldPermission]:
     for one in record.grants:
         grant = Permission(one.role, one.actions, one.topic, one.subscription_prefix)
         yield HeldPermission(place, one.role, grant=grant)
-    for acl in record.acls:
+    denials = without_copies(
+        record.tenant, (acl for acl in record.acls if acl.permission == "deny")
+    )
+    for acl in sorted([*denials, *(acl for acl in record.acls if acl.permission != "deny")]):
         yield HeldPermission(place, acl.principal.removeprefix(USER), acl=acl)
     for patterns in record.pattern_permissions:
         yield HeldPermission(place, patterns.role, patterns=patterns)

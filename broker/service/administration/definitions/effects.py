@@ -19,7 +19,7 @@ from magnetar.admin.acl_values import AclFilter
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, ResourceNotFound
 from serverlib.in_turns import in_turns
-from tenants.roles import split_role
+from tenants.spellings import plain_name
 
 COUNT_TIMEOUT_S: Final = 5.0
 """Counting loads a queue. The queues that are left after this time are reported without a count."""
@@ -92,7 +92,7 @@ class Effects:
         """Note that a role gains rights, if it is a user or has a permission in the tenant."""
         if tenant not in self._roles:
             self._roles[tenant] = await self._roles_in(tenant)
-        if split_role(role)[1] in self._roles[tenant]:
+        if plain_name(tenant, role) in self._roles[tenant]:
             self.notes.append(f"the existing role {quoted(role)} gains {rights}")
 
     async def _roles_in(self, tenant: str) -> set[str]:
@@ -109,7 +109,7 @@ class Effects:
                     roles.update(grant.role for grant in grants)
                     roles.update(pattern.role for pattern in patterns)
                     roles.update(acl.principal.partition(":")[2] for acl in acls)
-        return {split_role(role)[1] for role in roles}
+        return {plain_name(tenant, role) for role in roles}
 
 
 def _discarding(rules: QueueRules) -> dict[str, int]:

@@ -61,7 +61,7 @@ class DefinitionsExporter:
                 require_principal(), "permissions.list", namespace_resource(name)
             )
             host = {"vhost": virtual_host_of(name)}
-            permissions = await self._services.patterns.list(name)
+            permissions = await self._services.patterns.stored(name)
             tenant = name.partition("/")[0]
             for one in permissions:
                 home, role = split_role(one.role)
@@ -137,7 +137,7 @@ class DefinitionsExporter:
         administrators = []
         for tenant in tenants:
             await self._access.check(caller, "users.list", Resource(tenant))
-            roles = map(split_role, (await services.tenants.get_tenant(tenant)).admin_roles)
+            roles = map(split_role, await services.tenants.administrators(tenant))
             administrators.append({name for home, name in roles if home in ("", tenant)})
             for name in await services.users.list(tenant):
                 record = await services.users.get(tenant, name)

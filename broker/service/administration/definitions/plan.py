@@ -41,7 +41,8 @@ from serverlib.in_turns import in_turns
 from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.pattern_permissions import KINDS, merged
 from tenants.permissions import ADMIN
-from tenants.roles import tenant_role
+from tenants.roles import split_role, tenant_role
+from tenants.spellings import plain_name, with_holder
 from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
 from tenants.users import user_name
 
@@ -366,9 +367,19 @@ class Plan:
 
     async def _permissions(self, name: str, wanted: NamespaceDefinitions, *, exists: bool) -> None:
         patterns = self._services.patterns
-        stored = {x.role: x for x in await patterns.list(name)} if exists else {}
+        stored = {x.role: x for x in await patterns.stored(name)} if exists else {}
         unique = _unique(wanted.permissions, lambda x: (x.role,))
-        if changed := [one for one in unique if stored.get(one.role) != one]:
+        tenant = name.partition("/")[0]
+        # An export has the plain name of a tenant's role.
+        present = {*stored.values()}
+        present |= {
+            with_holder(held, split_role(role)[1])
+            for role, held in stored.items()
+            if split_role(role)[0] == tenant and split_role(role)[1] not in stored
+        }
+        # The names of one user are set together, because each would replace the others.
+        users = {plain_name(tenant, given.role) for given in unique if given not in present}
+        if changed := [given for given in unique if plain_name(tenant, given.role) in users]:
             merged(stored.values(), changed)
             roles = ", ".join(quoted(one.role) for one in changed)
             change = partial(patterns.set, name, *changed)
@@ -380,11 +391,12 @@ class Plan:
                 )
         for permission in changed:
             rights = ", ".join(f"{kind} {quoted(getattr(permission, kind))}" for kind in KINDS)
-            self._gains(name.partition("/")[0], permission.role, f"{rights} in {name}")
+            self._gains(tenant, permission.role, f"{rights} in {name}")
+        holders = {plain_name(tenant, role) for role in stored}
         self._definitions.notes += (
             f"the permission of {quoted(one.role)} in {name} replaces its present one"
             for one in changed
-            if one.role in stored
+            if plain_name(tenant, one.role) in holders
         )
 
     async def _users(self) -> None:
@@ -402,7 +414,7 @@ class Plan:
         names, administrators = set[str](), tuple[str, ...]()
         with suppress(ResourceNotFound):  # the tenant is new
             names = {*await services.users.list(tenant)}
-            administrators = (await services.tenants.get_tenant(tenant)).admin_roles
+            administrators = await services.tenants.administrators(tenant)
         before, of_cluster = len(names), {*await services.users.list("")}
         async for one in in_turns(users):
             role, what = one.name, f"user {quoted(one.name)} of {tenant}"

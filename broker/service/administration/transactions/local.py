@@ -102,6 +102,13 @@ class _Places:
                 found.append(place)
         return found
 
+    async def hides_id(self, coordinator: str, transactional_id: str) -> bool:
+        """Return whether an ACL denies describing a transactional id."""
+        resource = Resource.named(topic=coordinator).with_transactional_id(transactional_id)
+        return await self._access.is_denied(require_principal(), STATS, resource) and (
+            not await self._access.allows(require_principal(), STATS, resource)
+        )
+
     async def _place(self, name: TopicName) -> _Place | None:
         if not await self._access.allows(require_principal(), STATS, Resource.of(name)):
             return None
@@ -182,6 +189,10 @@ async def _row_of(
         return None
     used = await places.visible([*transaction.participants])
     home = await places.visible([info.coordinator])
+    if transaction.participants and not used and not any(place.shows_users for place in home):
+        return None
+    if info.transactional_id and await places.hides_id(info.coordinator, info.transactional_id):
+        return None
     is_pulsars = info.coordinator.startswith(f"persistent://{PULSAR_NAMESPACE}/")
     ranked = [*used, *home] if is_pulsars else [*home, *used]
     if not any(wanted.has_namespace(one.namespace) for one in ranked):

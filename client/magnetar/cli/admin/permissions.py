@@ -72,7 +72,7 @@ def grant(
     topic = _with_filter(topic, mqtt_filter)
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
-        before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
+        before = admin.permissions.list(**listed) if listed else ()
         found = admin.permissions.grant(
             role,
             actions.split(","),
@@ -83,8 +83,12 @@ def grant(
         )
     _print(found, output)
     after = _grant_of(found, role, topic)
-    if before and after and (lost := _lost_permissions(before, after)):
-        typer.echo(f"this replaced the earlier grant: role {role!r} lost {lost}", err=True)
+    for earlier in _removed(before, found, role):
+        if after and (lost := _lost_permissions(earlier, after)):
+            typer.echo(
+                f"this replaced the earlier grant: role {earlier.role!r} lost {lost}", err=True
+            )
+    _note_other_names(found, role, topic)
 
 
 @app.command()
@@ -106,13 +110,17 @@ def revoke(
     topic = _with_filter(topic, mqtt_filter)
     with administration(url) as admin:
         listed = _listing(tenant, namespace, topic)
-        before = _grant_of(admin.permissions.list(**listed), role, topic) if listed else None
+        before = admin.permissions.list(**listed) if listed else ()
         found = admin.permissions.revoke(role, tenant=tenant, namespace=namespace, topic=topic)
         patterns = _patterns_in(admin, listed.get("namespace", ""))
     _print(found, output)
-    if any(one.role == role for one in patterns):
+    if any(_is_namesake(held.role, role) for held in patterns):
         typer.echo(f"role {role!r} keeps its patterns; see delete-patterns", err=True)
-    if before is None:
+    removed = _removed(before, found, role)
+    for name in sorted({earlier.role for earlier in removed} - {role}):
+        typer.echo(f"this removed the grant of {name!r}, another name of {role!r}", err=True)
+    _note_other_names(found, role, topic)
+    if not removed:
         typer.echo(f"role {role!r} had no grant on that resource, so nothing changed", err=True)
     if topic and _grant_of(found, role, ""):
         typer.echo(f"role {role!r} keeps its grant on the whole namespace", err=True)
@@ -227,6 +235,27 @@ def _listing(tenant: str, namespace: str, topic: str) -> dict[str, str]:
 def _grant_of(found: Iterable[Permission], role: str, topic: str) -> Permission | None:
     topic = topic and TopicName.parse(topic).base.full
     return next((one for one in found if (one.role, one.topic) == (role, topic)), None)
+
+
+def _is_namesake(role: str, other: str) -> bool:
+    return role.rpartition("/")[2] == other.rpartition("/")[2]
+
+
+def _removed(
+    before: Iterable[Permission], after: Iterable[Permission], role: str
+) -> list[Permission]:
+    kept = {*after}
+    return [held for held in before if held not in kept and _is_namesake(held.role, role)]
+
+
+def _note_other_names(found: Iterable[Permission], role: str, topic: str) -> None:
+    for held in found:
+        if (
+            held.role != role
+            and _is_namesake(held.role, role)
+            and _grant_of([held], held.role, topic)
+        ):
+            typer.echo(f"role {held.role!r} keeps its own grant on that resource", err=True)
 
 
 def _lost_permissions(before: Permission, after: Permission) -> str:

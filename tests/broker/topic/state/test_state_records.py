@@ -133,6 +133,7 @@ _CLASSIC_MEMBER = AssignedMember(
 RECORDS: dict[str, StateRecord] = {
     "exchange_changed": Change(Exchange("é", "topic", True, False, True, b"\x01aV")),
     "queue_changed": Change(QUEUE, is_removal=True),
+    "queue_with_declarer": Change(Queue("q", declarer="é")),
     "binding_changed": Change(Binding("x", "q", "k", b"\x01aV", to_exchange=True)),
     "queue_policy_changed": Change(Policy("é", True, "^a", "queues", -3, b"\x01aV")),
     "queue_defaults_changed": Change(Defaults("quorum", 0, None)),
@@ -299,6 +300,11 @@ def test_golden_records_are_read_and_written_as_ever(name: str) -> None:
 
     assert decode(stored) == RECORDS[name]
     assert encode(RECORDS[name]) == stored or name == "acknowledged"  # zlib may pack otherwise
+
+
+def test_a_queue_keeps_its_declarer() -> None:
+    stored = encode(RECORDS["queue_with_declarer"])
+    assert encode(decode(stored)) == stored
 
 
 def test_mqtt_changes_take_effect_only_with_their_last_part() -> None:

@@ -1,0 +1,41 @@
+"""Describes the permissions that do not apply to the user or the queue that they name."""
+
+from __future__ import annotations
+
+from broker.service.doctor.findings import WARNING, Code, magnetar
+from magnetar.abridge import quoted
+from magnetar.admin.acl_values import Acl
+from magnetar.admin.inspection_values import Finding, Subject
+from metadata.tenants import Grant
+from tenants.spellings import Entry, holder_of, with_holder
+
+
+def inactive(
+    place: str, entry: Entry, meant: str, role: str, *, severity: str = WARNING
+) -> Finding:
+    """Return the finding for a permission of a tenant or namespace, which `role` should get."""
+    return Finding(
+        severity,
+        Code.PERMISSION_INACTIVE,
+        f"a permission of {quoted(holder_of(entry))} in {place} does not apply to {meant}",
+        "it is stored only under another spelling of that name",
+        "give it again if it is wanted, or else remove it",
+        _command(place, with_holder(entry, role)),
+        subject=Subject("tenant", "", place.partition("/")[0]),
+    )
+
+
+def _command(place: str, entry: Entry) -> str:
+    if isinstance(entry, str):
+        return magnetar("admin permissions grant", entry, "admin", tenant=place)
+    if isinstance(entry, Grant):
+        options = {"topic": entry.topic} if entry.topic else {"namespace": place}
+        if entry.subscription_prefix:
+            options["subscription_prefix"] = entry.subscription_prefix
+        return magnetar("admin permissions grant", entry.role, ",".join(entry.actions), **options)
+    if isinstance(entry, Acl):
+        command = "admin acls create" + (" --prefixed" if entry.pattern_type == "prefixed" else "")
+        fields = entry.principal, entry.operation, entry.resource_type, entry.name
+        return magnetar(command, place, *fields, host=entry.host)
+    patterns = entry.configure, entry.write, entry.read
+    return magnetar("admin permissions set-patterns", entry.role, *patterns, namespace=place)
