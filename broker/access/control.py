@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +24,7 @@ from broker.access.rules import (
 )
 from broker.access.scram_guard import ScramGuard
 from broker.access.signatures import Signatures, Signed
-from broker.access.stored_identity import StoredIdentity
+from broker.access.stored_identity import StoredIdentity, roles_of
 from broker.api.requests import LoginOutdated, NotPermitted, Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
@@ -175,6 +176,14 @@ class AccessControl:
             return []
         return await self._users.find(login_name, tenant, names_tenant=names_tenant)
 
+    async def scram_user(
+        self, mechanism: str, login_name: str, tenant: str, *, names_tenant: bool
+    ) -> UserRecord | None:
+        """Choose the one user whose salt SCRAM sends. A tenant's user does not hide a superuser."""
+        users = await self.find_users(login_name, tenant, names_tenant=names_tenant)
+        users.sort(key=lambda user: self._superusers.isdisjoint(roles_of(user)))
+        return next((user for user in users if user.verifiers(mechanism)), None)
+
     async def former_role(self, principal: Principal) -> str:
         """Return the role that a tenant's user had in a users file, unless it is another user's."""
         if not principal.tenant or self._users is None:
@@ -196,6 +205,19 @@ class AccessControl:
         assert self._users is not None
         found = await StoredIdentity.proved(self._users, user, verifier)
         return Principal(peer, found.role, groups=found.groups, identity=found)
+
+    async def with_current_groups(self, principal: Principal) -> Principal:
+        """Return what a new login would give a stored user whose groups alone have changed.
+
+        In any other case, return the same object.
+        """
+        found = principal.identity
+        if not self._enforced or self._users is None or not isinstance(found, StoredIdentity):
+            return principal
+        now = await StoredIdentity.proved(self._users, found.user, found.secret)
+        if now.groups == found.groups or not await now.is_current(self._users):
+            return principal
+        return replace(principal, groups=now.groups, identity=now)
 
     async def has_changed(self, principal: Principal) -> bool:
         """Return whether the principal's credentials are now invalid or give different roles.

@@ -24,9 +24,9 @@ class StoredIdentity(Identity):
 
     @classmethod
     async def proved(
-        cls, users: UserCache, user: UserRecord, secret: Verifier | str
+        cls, users: UserCache, user: UserRecord, secret: Verifier | str | AccessKeyRecord
     ) -> StoredIdentity:
-        """Like `of`, with the groups that the user has now that its password was checked."""
+        """Like `of`, with the groups that the user has now that its secret was checked."""
         now = await users.get(user.tenant, user.name)
         if now is not None and now.groups != user.groups:
             user = replace(user, groups=now.groups)

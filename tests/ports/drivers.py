@@ -386,6 +386,7 @@ class Pulsar(Driver):
 class Kafka(Driver):
     protocol = brokers.KAFKA
     _metadata_timeout_s = POLL_S
+    _transactional_sends = 0
 
     @cached_property
     def _failed_logins(self) -> list[kafka.KafkaError]:
@@ -449,16 +450,20 @@ class Kafka(Driver):
         self._stack.callback(producer.close)
         self._stack.callback(producer.purge)
         producer.init_transactions(WAIT_S)
+        producer.begin_transaction()
+        self._stack.callback(producer.commit_transaction, WAIT_S)
         return producer
 
     def publish_with_checks(self, topic, payload):
+        """A transaction spans several calls, so that a change meets an open one."""
         with self._refusals():
             producer = self._transactional
-            producer.begin_transaction()
-            for _ in range(5):
-                producer.produce(topic, payload)
-                producer.flush(WAIT_S)
-            producer.commit_transaction(WAIT_S)
+            producer.produce(topic, payload)
+            producer.flush(WAIT_S)
+            self._transactional_sends += 1
+            if self._transactional_sends % 25 == 0:
+                producer.commit_transaction(WAIT_S)
+                producer.begin_transaction()
 
     def _publish(self, topic, payload):
         producer, results = self._producer, []

@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.access.context import acting_as
 from broker.access.rules import CONSUME, PRODUCE, Resource
-from broker.api.requests import NotServing, Principal
+from broker.api.requests import CredentialsEnded, LoginOutdated, NotServing, Principal
 from broker.selector.message_filter import parse_filter
 from broker.service.broker import Broker
 from broker.service.gateway.consumers import Consumers
@@ -32,7 +32,7 @@ from magnetar.argument_range import check_range
 from magnetar.client import Client
 from magnetar.concurrency.waiters import Waiters
 from magnetar.dead_letter import short_reason
-from magnetar.errors import InvalidArgument, NotOwner, OperationTimeout
+from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull_log import Settlement
@@ -83,6 +83,7 @@ class Gateway:
         """
         self.requests_total += 1
         try:
+            principal = await self.broker.access.with_current_groups(principal)
             self._check_accepting()
             async with asyncio.timeout(self.limits.timeout_s) as timeout:
                 name = TopicName.parse(topic)
@@ -99,6 +100,12 @@ class Gateway:
                     self._request_ended.wake()
         except Exception as error:
             self.failed_requests_total += 1
+            if isinstance(error, LoginOutdated | CredentialsEnded) and (
+                await self.broker.access.with_current_groups(principal) is not principal
+            ):
+                raise ConnectionFailed(
+                    "the user's groups have changed; repeat the request"
+                ) from None
             if not isinstance(error, TimeoutError):
                 raise
             raise OperationTimeout(

@@ -15,7 +15,7 @@ from broker.protocols.credentials import password_header
 from magnetar import ConsumerType
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.cli.app import app
-from magnetar.errors import ConsumerBusy
+from magnetar.errors import ConnectionFailed, ConsumerBusy
 from metadata.tenants import Grant
 from tests.broker.access.guarded import KEY, ORDERS, QUICK, access, client, prepare
 from tests.broker.peers.sites import eventually
@@ -160,3 +160,23 @@ async def test_doctor_lists_inactive_permissions_with_commands_that_activate_the
         assert result.exit_code == 0, result.output
     assert not await commands("boss")
     assert await shop.publishes(ALICE)
+
+
+async def test_a_call_that_outlives_its_users_groups_is_not_unauthorized(node, root):
+    control = node.broker.access
+    principal = await control.principal("peer", password_header("shop/alice", PASSWORD))
+
+    async def is_outdated() -> bool:
+        return not await control.is_logged_in(principal)
+
+    with pytest.raises(ConnectionFailed, match="repeat the request"):
+        async with node.gateway.request(principal, PRODUCE, ORDERS):
+            await root.admin.users.set_groups("alice", ["fleet"], tenant="shop")
+            await node.broker.while_authenticated(principal, asyncio.Event().wait())
+    async with node.gateway.request(principal, PRODUCE, ORDERS):
+        principal = await control.with_current_groups(principal)
+        await root.admin.users.delete("alice", tenant="shop")
+    await eventually(is_outdated)
+    with pytest.raises(LoginOutdated):
+        async with node.gateway.request(principal, PRODUCE, ORDERS):
+            pass

@@ -222,15 +222,17 @@ async def test_a_renewal_keeps_the_user_and_the_namespace(node, users, user):
 
 
 @pytest.mark.parametrize(
-    "change",
+    ("change", "code"),
     [
-        lambda users: users.delete("shop", "app"),
-        lambda users: users.set_password("shop", "app", "new"),
-        lambda users: users.set_groups("shop", "app", ["fleet"]),
+        (lambda users: users.delete("shop", "app"), Code.SASL_AUTHENTICATION_FAILED),
+        (lambda users: users.set_password("shop", "app", "new"), Code.SASL_AUTHENTICATION_FAILED),
+        (lambda users: users.set_groups("shop", "app", ["fleet"]), Code.NONE),
     ],
     ids=["deleted", "password", "groups"],
 )
-async def test_a_change_of_the_user_ends_its_connections_and_half_done_logins(node, users, change):
+async def test_a_change_of_the_user_reaches_its_connections_and_half_done_logins(
+    node, users, change, code
+):
     async with connected(node.kafka_address) as idle, connected(node.kafka_address) as late:
         assert not (await log_in(idle, APP, SECRET)).error
         first_round = await challenge(late, APP)
@@ -239,7 +241,7 @@ async def test_a_change_of_the_user_ends_its_connections_and_half_done_logins(no
 
         with pytest.raises(ConnectionError):
             await idle.frame()
-        assert (await prove(late, *first_round, SECRET)).error == Code.SASL_AUTHENTICATION_FAILED
+        assert (await prove(late, *first_round, SECRET)).error == code
 
 
 async def test_a_user_has_its_grants_and_only_a_user_of_the_cluster_can_be_a_superuser(node, users):
