@@ -236,6 +236,17 @@ class ManagedLog(LogPositions):
         self._restored_below = found.end
         return found.restorations[-1] if found.restorations else None
 
+    async def ledgers_without_record(self, below: int) -> list[LedgerId]:
+        """Return the ledgers below this id that should be on the bookies, but have no record."""
+        return [
+            info.ledger_id
+            for info in self.record.ledgers
+            if info.ledger_id < below
+            and info.entries > 0
+            and info.offload is None
+            and not await self._ledgers.exists(info.ledger_id)
+        ]
+
     def compacted_store(self) -> CompactedStore:
         """Return access to the ledgers of the topic's compacted messages."""
         return CompactedStore(

@@ -149,6 +149,8 @@ TOPIC_RESTORES: Final = 14
 """The format version from which one topic can be restored into a running cluster."""
 QUEUE_DECLARERS: Final = 14
 """The format version from which a queue stores the role that gave it a dead-letter exchange."""
+COMPARED_SCHEDULES: Final = 14
+"""The format version from which a topic stores cancellations for peers that are restored."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

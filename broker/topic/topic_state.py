@@ -19,6 +19,7 @@ from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.record_format import FeatureRecord
+from broker.topic.state.replication_records import IdsCancelled, ScheduleCompared
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import (
@@ -58,6 +59,7 @@ from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from metadata.levels import (
     ABORTED_INPUTS,
+    COMPARED_SCHEDULES,
     RELEASE_TIMES,
     SKIPPED_MESSAGES,
     SOURCE_DETAILS,
@@ -99,8 +101,10 @@ class TopicState:
         self.access = ProducerAccess(limits.waiting_producers_per_topic, clock.wall_ms)
         self.schedule = SchedulePositions(limits)
         self.replication = ReplicationState()
-        self._unknown = Ranges()
+        self.unknown_outcomes = Ranges()
         """The messages whose transactions the replay did not know, until the next checkpoint."""
+        self.floor_at_load = 0
+        """The first ordinal that a subscription or a replicated group needed at the load."""
         self.checkpoint_position = BEFORE_FIRST
         self._checkpoint_ordinal = 0
         self._since_entries = 0
@@ -157,7 +161,7 @@ class TopicState:
                 if (transaction_id := transaction_of(batch, header)) and (
                     not self._log.transactions.replayed(transaction_id, prefix.first_ordinal, end)
                 ):
-                    self._unknown.add(prefix.first_ordinal, end)
+                    self.unknown_outcomes.add(prefix.first_ordinal, end)
                 self._log.resume(end, prefix.append_time_ms, prefix.mark)
                 self._log.index.stored(
                     after.ledger_id, after.entry_id, prefix.first_ordinal, end, len(entry.body)
@@ -167,6 +171,10 @@ class TopicState:
         if (run := self._log.compacted_run) is not None:
             self._log.resume(run.horizon, 0)  # an adopted run may have no log and no checkpoint
         self._skip_used_ordinals()
+        floors = [subscription.cursor.floor for subscription in self.subscriptions.values()]
+        floors += [self._log.gaps.skip(group.floor) for group in self.replication.groups.values()]
+        floor = min(floors, default=self._log.end_ordinal)
+        self.floor_at_load = max(floor, self._log.offsets.start)
         if await add_gap_if_restored(self._log, self.level(), self._clock.wall_ms()):
             for subscription in self.subscriptions.values():
                 subscription.pass_gaps()
@@ -176,12 +184,12 @@ class TopicState:
         self._log.restore_ledger_sizes()
         self._log.transactions.loaded()
         self._log.forget_priorities()
-        if self._unknown:
+        if self.unknown_outcomes:
             _log.error(
                 "%s: %d messages are not delivered, because the outcome of their transactions was"
                 " lost with the metadata",
                 self._log.managed.record.name,
-                sum(end - first for first, end in self._unknown.between()),
+                sum(end - first for first, end in self.unknown_outcomes.between()),
             )
 
     def _skip_used_ordinals(self) -> None:
@@ -311,6 +319,8 @@ class TopicState:
             return self.level() >= RELEASE_TIMES
         if isinstance(record, MessagesSkipped):
             return self.level() >= SKIPPED_MESSAGES
+        if isinstance(record, IdsCancelled | ScheduleCompared):
+            return self.level() >= COMPARED_SCHEDULES
         if isinstance(record, InputsAborted):
             return self.level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self.level() >= SUSPECTS
@@ -351,10 +361,10 @@ class TopicState:
         self._log.transactions.checkpointed()
         for marked in self._log.priorities.changes():
             self.write(marked, lambda _error: None)
-        if self._unknown:
-            for ranges in range_records(0, self._unknown.between()):
+        if self.unknown_outcomes:
+            for ranges in range_records(0, self.unknown_outcomes.between()):
                 self.write(ranges, lambda _error: None)
-            self._unknown = Ranges()
+            self.unknown_outcomes = Ranges()
         if (mark := self._log.offsets.mark(ordinal)) is not None:
             self.write(mark, lambda _error: None)
 

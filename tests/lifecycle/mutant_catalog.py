@@ -279,6 +279,45 @@ CATALOG = (
         symptom="LedgerNotFound|of the restored topic lacks",
     ),
     Mutant(
+        "undecided_messages_count_as_held",
+        "G14: a restored site acknowledges what it has aborted, and does not get the peer's commit",
+        (
+            Change(
+                "broker/topic/replication/topic_replication.py",
+                "withdraw_at_load(self._replica)",
+                "pass",
+            ),
+        ),
+        sites=2,
+        symptom="a restore has changed an outcome: .* lacks",
+    ),
+    Mutant(
+        "undecided_transaction_is_resumed",
+        "X10: a transaction commits after a restore, without the messages that the backup lacks",
+        (
+            Change(
+                "broker/features/transactions/coordinator.py",
+                "elif transaction.info.begun_ms < self.restored_ms:",
+                "elif False:",
+            ),
+        ),
+        sites=1,
+        symptom="a commit succeeded after a restore: .* lacks",
+    ),
+    Mutant(
+        "undecided_delays_are_not_compared",
+        "G15: a restored site keeps the delayed messages that were cancelled or moved since",
+        (
+            Change(
+                "broker/topic/replication/schedule_comparison.py",
+                "await self._compare(ask)",
+                "pass",
+            ),
+        ),
+        sites=2,
+        symptom="a restore has changed an outcome: .* delays",
+    ),
+    Mutant(
         "objects_outlive_their_ledgers",
         "O3: the objects of a deleted topic, and of trimmed ledgers, stay in the store",
         (

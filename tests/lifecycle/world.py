@@ -120,7 +120,7 @@ class World:
         self.has_new_cluster = False
         """Whether a backup that brokers took was restored."""
         self.uncommitted: set[int] = set()
-        """The messages of open and aborted transactions."""
+        """The messages of open and aborted transactions, and cancelled ones."""
         self.in_transaction = False
         self.notes: list[str] = []
         self._producers: dict[str, tuple[Client, AnyProducer]] = {}

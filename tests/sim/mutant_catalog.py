@@ -1068,7 +1068,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_not_sent_again_after_restore",
         "G9: a link does not notice that the peer has lost confirmed messages",
-        ("broker/topic/replication/comparison.py", "and (lost or is_first)", "and is_first"),
+        ("broker/topic/replication/comparison.py", "lost or is_first or", "is_first or"),
         workload="sites",
     ),
     _mutant(

@@ -87,11 +87,23 @@ class TransactionCoordinator:
         self._timers: dict[int, asyncio.TimerHandle] = {}
         self._finishing: dict[int, asyncio.Task[None]] = {}
         store.forget_outcomes(context.limits.max_outcomes)
-        for one in store.unfinished.values():
-            if one.status is Status.OPEN:
-                self._start_timer(one)
+        for transaction in store.unfinished.values():
+            if transaction.status is not Status.OPEN:
+                self._start_finishing(transaction)
+            elif transaction.info.begun_ms < self.restored_ms:
+                self._abort_restored(transaction)
             else:
-                self._start_finishing(one)
+                self._start_timer(transaction)
+
+    def _abort_restored(self, transaction: Unfinished) -> None:
+        """Abort a transaction of which the restore may have lost a part (X10)."""
+        name = shown(transaction.info.transaction_id)
+        _log.warning("%s: %s is aborted, because it began before a restore", self._host.name, name)
+        self._fence_and_abort(transaction)
+
+    def now_ms(self) -> int:
+        """Return the time for a new record, which a slow clock must not date before the restore."""
+        return max(self.context.clock.wall_ms(), self.restored_ms)
 
     @asynccontextmanager
     async def request(self) -> AsyncIterator[None]:
@@ -173,7 +185,7 @@ class TransactionCoordinator:
                 f"limit of open transactions reached ({context.limits.max_open:,} per coordinator;"
                 " setting transactions.max_open)"
             )
-        now_ms, count = context.clock.wall_ms(), len(TRANSACTION_TOPICS)
+        now_ms, count = self.now_ms(), len(TRANSACTION_TOPICS)
         number = (context.random.getrandbits(58) ^ now_ms) + 1
         index = TRANSACTION_TOPICS.index(TopicName.parse(self._host.name).base.local)
         info = info._replace(
@@ -228,7 +240,8 @@ class TransactionCoordinator:
     def decide(self, transaction: Unfinished, status: Status) -> None:
         """Write an open transaction's decision, and start to send it to the participants."""
         transaction_id, counters = transaction.info.transaction_id, self.context.counters
-        self._timers.pop(transaction_id).cancel()
+        if (timer := self._timers.pop(transaction_id, None)) is not None:
+            timer.cancel()
         self.write([TransactionDecided(transaction_id, status)])
         counters.committed += status is Status.COMMITTED
         counters.aborted += status is Status.ABORTED

@@ -21,6 +21,7 @@ from broker.features.transactions.coordinator import NO_SUCH_TOPIC
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
 from broker.topic.publishing.publishing import Publishing
+from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.state.state_records import StateRecord
 from broker.topic.state.transaction_records import (
     AcknowledgementsPending,
@@ -46,6 +47,7 @@ class ParticipantHost(Protocol):
 
     log: TopicLog
     publishing: Publishing
+    replication: TopicReplication
 
     @property
     def name(self) -> str: ...
@@ -224,6 +226,7 @@ class Participant:
         host = self._host
         await host.publishing.until_stored(transaction.ranges.end)
         if transaction.status is Status.COMMITTED:
+            host.replication.committing(transaction.ranges)
             await self._apply(transaction)
         else:
             for ranges in self._state.unrecorded(transaction, host.log.end_ordinal):

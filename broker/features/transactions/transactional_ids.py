@@ -46,11 +46,13 @@ class TransactionalIds:
             stored = self._store.producers.get(name)
             if stored is None:
                 self._check_count()
+            elif self._predates_restore(stored) and not _was_fenced(known, stored):
+                stored = None  # the caller may have an epoch that the restore has lost
             elif known not in (NO_PRODUCER, stored.producer, stored.previous):
                 raise _fenced(name)
             is_repeat = stored is not None and NO_PRODUCER != known == stored.previous
             producer = stored.producer if stored and is_repeat else self._following(stored)
-            now_ms = self._context.clock.wall_ms()
+            now_ms = coordinator.now_ms()
             coordinator.write([ProducerStored(name, producer, known, timeout_ms, now_ms)])
             if (earlier := self._store.by_transactional_id.get(name)) is not None:
                 if earlier.status is Status.OPEN:
@@ -66,10 +68,12 @@ class TransactionalIds:
                 " transactions.max_transactional_ids)"
             )
 
+    def _predates_restore(self, stored: ProducerStored) -> bool:
+        """Return whether the producer may be in a transaction that a restore has lost (X10)."""
+        return stored.used_ms < self._coordinator.restored_ms
+
     def _following(self, stored: ProducerStored | None) -> ProducerEpoch:
-        # After a restore, a running producer may have the next epoch of the stored producer id.
-        restored_ms = self._coordinator.restored_ms
-        if stored and stored.producer.epoch < MAX_EPOCH and stored.used_ms >= restored_ms:
+        if stored and stored.producer.epoch < MAX_EPOCH:
             return stored.producer._replace(epoch=stored.producer.epoch + 1)
         context = self._context
         return ProducerEpoch((context.random.getrandbits(62) ^ context.clock.wall_ms()) + 1, 0)
@@ -83,6 +87,11 @@ class TransactionalIds:
         if stored is None or stored.producer.producer_id != producer.producer_id:
             raise UnknownProducer(
                 f"transactional id {quoted(name)} has expired or has another producer id"
+            )
+        if self._predates_restore(stored):
+            raise UnknownProducer(
+                f"transactional id {quoted(name)} was last used before a restore; abort the"
+                " transaction, or initialize the producer again"
             )
         if stored.producer != producer:
             raise _fenced(name)
@@ -114,6 +123,10 @@ class TransactionalIds:
     async def end(self, name: str, producer: ProducerEpoch, status: Status) -> None:
         """End the open transaction. Without one, the request must repeat the last decision."""
         async with self._coordinator.request():
+            stored = self._store.producers.get(name)
+            if stored and status is Status.ABORTED and self._predates_restore(stored):
+                await self._coordinator.confirm()  # clients abort before they ask for a new epoch
+                return
             last = self._current(name, producer).status
             found = self._store.by_transactional_id.get(name)
             if found is not None and found.info.producer == producer:
@@ -151,6 +164,14 @@ class TransactionalIds:
 
 def _is_open(transaction: Unfinished, producer: ProducerEpoch) -> bool:
     return transaction.status is Status.OPEN and transaction.info.producer == producer
+
+
+def _was_fenced(known: ProducerEpoch, stored: ProducerStored) -> bool:
+    return (
+        known.producer_id == stored.producer.producer_id
+        and known.epoch < stored.producer.epoch
+        and known != stored.previous
+    )
 
 
 def _fenced(name: str) -> ProducerFenced:

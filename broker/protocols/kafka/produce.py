@@ -32,7 +32,13 @@ from broker.protocols.kafka.messages.records import (
 )
 from broker.protocols.kafka.recompression import recompressed
 from broker.topic.publishing.producer_session import ProducerSession
-from broker.topic.publishing.strict_ids import WRAP, OutOfOrder, last_pushed, strict_range
+from broker.topic.publishing.strict_ids import (
+    WRAP,
+    OutOfOrder,
+    last_pushed,
+    predates_restore,
+    strict_range,
+)
 from magnetar.entry import with_transaction
 from magnetar.entry.kafka import TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (
@@ -299,7 +305,12 @@ class Producers:
         # The topic lets an unknown producer begin anywhere, but not ahead of a batch that failed.
         if last < 0 and (lowest := self._lowest_unstored(batch)) < first:
             raise OutOfOrder(f"sequence number {first:,} is out of order; expected {lowest:,}")
-        ids = strict_range(sources, epoch, first, count)
+        # The same holds for a producer whose last batches a restore may have lost.
+        may_skip = (
+            predates_restore(sources, session.restored_below)
+            and self._lowest_unstored(batch) == batch.header.base_sequence
+        )
+        ids = strict_range(sources, epoch, first, count, may_skip=may_skip)
         if ids[1] <= last:
             _check_duplicate(batch, session, ids[1])
         return ids
@@ -346,7 +357,17 @@ def _transaction_of(batch: Batch, session: ProducerSession) -> int:
     if batch.has_delays:
         raise NotSupported("a transaction cannot have delayed records; send them without it")
     found = _open_transaction(batch, session)
-    return NOT_OPEN if found is None else found.transaction_id
+    if found is not None:
+        return found.transaction_id
+    if (
+        predates_restore(session.sources, session.restored_below)
+        and last_pushed(session.sources) >= 0
+    ):
+        raise Refusal(  # unlike a fenced producer, the client can abort and continue
+            Code.UNKNOWN_PRODUCER_ID,
+            f"the batch's transaction is not open in {session.topic} after a restore; abort it",
+        )
+    return NOT_OPEN
 
 
 def _open_transaction(batch: Batch, session: ProducerSession) -> TransactionInfo | None:

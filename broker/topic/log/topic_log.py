@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -112,6 +112,8 @@ class TopicLog:
         self.offsets = OffsetState()
         self.transactions = TransactionState()
         self.priorities = PriorityIndex()
+        self.on_restored_hole: Callable[[Hole], Awaitable[None]] | None = None
+        """Called before a reader learns that a ledger from before a restore is missing."""
         self.on_entry: Callable[[StoredEntry], None] | None = None
         """Called with each confirmed entry, before the append's own callback."""
         self._hole: Hole | None = None
@@ -496,6 +498,9 @@ class TopicLog:
         `error` is the error that reading the first of these entries raised.
         """
         known = await self.stored_hole_after(position, error)
+        is_restored = known.first.ledger_id < self.gaps.restored_below
+        if self.on_restored_hole and is_restored and isinstance(error, LedgerNotFound):
+            await self.on_restored_hole(known)
         if known.following is None:
             return known
         (following,) = await self._without_erased([known.following])

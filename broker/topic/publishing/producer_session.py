@@ -50,6 +50,9 @@ class PublishHost(Protocol):
 
     def sources_of(self, session: ProducerSession) -> tuple[Source, ...]: ...
 
+    @property
+    def restored_below(self) -> int: ...
+
     async def restart_unless_resent(
         self,
         session: ProducerSession,
@@ -255,6 +258,11 @@ class ProducerSession:
     def sources(self) -> tuple[Source, ...]:
         """This producer's state in the log, and in the schedule if it has delayed a batch."""
         return self._host.sources_of(self)
+
+    @property
+    def restored_below(self) -> int:
+        """The id below which the topic's ledgers predate its last restore, or 0."""
+        return self._host.restored_below
 
     async def restart_unless_resent(
         self, sequence_id: int, is_resent: Callable[[Content], bool], *, delayed: bool

@@ -383,6 +383,10 @@ class Publishing:
         return (session.source,) if in_schedule is None else (session.source, in_schedule)
 
     @property
+    def restored_below(self) -> int:
+        return self._log.gaps.restored_below
+
+    @property
     def policies(self) -> TopicPolicies:
         return self._host.policies
 

@@ -32,14 +32,25 @@ def last_pushed(sources: Sequence[Source]) -> int:
     return max(map(_LAST_PUSHED, sources))
 
 
-def strict_range(sources: Sequence[Source], epoch: int, first: int, count: int) -> tuple[int, int]:
+def predates_restore(sources: Sequence[Source], restored_below: int) -> bool:
+    """Return whether the producer has sent nothing since the restore that ended at this ledger."""
+    return restored_below > 0 and not any(
+        source.in_flight or (source.confirmed and source.confirmed[-1].ledger_id >= restored_below)
+        for source in sources
+    )
+
+
+def strict_range(
+    sources: Sequence[Source], epoch: int, first: int, count: int, *, may_skip: bool = False
+) -> tuple[int, int]:
     """Return the sequence ids of a new or resent batch. Raises OutOfOrder or StaleEpoch.
 
-    A producer that the topic does not know, or has forgotten, may begin at any number.
+    A producer that the topic does not know, or has forgotten, may begin at any number. With
+    `may_skip`, a known one may continue at any later number.
     """
     last = last_pushed(sources)
     known_epoch, following = divmod(last + 1, EPOCH_UNIT)
-    if last < 0 or (epoch > known_epoch and first == 0):
+    if last < 0 or (epoch > known_epoch and (first == 0 or may_skip)):
         start = epoch * EPOCH_UNIT + first
         return start, start + count - 1
     if epoch < known_epoch:
@@ -48,6 +59,8 @@ def strict_range(sources: Sequence[Source], epoch: int, first: int, count: int) 
     ids = (start := last + 1 - behind), start + count - 1
     if epoch == known_epoch and (not behind or any(_has_batch(one, ids) for one in sources)):
         return ids
+    if may_skip and behind > WRAP // 2:
+        return ids[0] + WRAP, ids[1] + WRAP
     expected = following % WRAP if epoch == known_epoch else 0
     raise OutOfOrder(f"sequence number {first:,} is out of order; expected {expected:,}")
 

@@ -8,7 +8,7 @@ receiving side on the right::
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
 A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
-identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G13 refer to
+identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G15 refer to
 rules in docs/protocol.md.
 
 Modules, in reading order:
@@ -33,6 +33,8 @@ Modules, in reading order:
 - `value_choice`: decides which of two values a key keeps
 - `value_link`: carries a comparison, and stores its values
 - `own_ids`: keeps origin ids unique after a cluster is restored from a backup
+- `withdrawn_ids`: keeps what a restore cannot deliver from counting as held or acknowledged
+- `schedule_comparison`: gets the cancellations and moves that a restore has lost from a peer
 - `link`: the interface for connecting to other clusters
 - `sdk_dialer`: implements that interface over gRPC
 """

@@ -143,14 +143,15 @@ class Comparison:
                 origin = run.ledger.origin
                 if self._must_relay(origin, check.ended_ms):
                     part = run if cluster_of(origin) == peer else run.within(start, run.end)
-                elif self._route.carries(origin) and (lost or is_first):
+                elif self._route.carries(origin) and (
+                    lost or is_first or held.has_holes(run.ledger)
+                ):
                     # The cursor does not send a fired message, even one that it has not passed.
                     is_fired = run.ledger.scheduled and origins is state.log
                     part = run.within(start, end if is_fired else confirmed)
                 else:
                     continue
-                if (part := held.lacking(part)).length > 0:
-                    found.append(part)
+                found += held.lacking(part)
             return found
 
         logged = lacking(state.log, check.start, cursor.confirmed.ordinal, self._end.ordinal)

@@ -9,8 +9,10 @@ from collections.abc import Collection
 from typing import Final
 
 from broker.topic.replication.replica import Replica
+from broker.topic.replication.withdrawn_ids import lacking_runs
 from broker.topic.state.origin_map import OriginLedger, Run
 from broker.topic.state.replication_state import Watermarks
+from broker.topic.state.transaction_state import Ranges
 from magnetar.wire import broker_pb2 as pb
 
 MAX_LEDGERS: Final = 10_000
@@ -24,7 +26,8 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
     """Summarize which messages the topic has or once had, so that a peer can resend missing ones.
 
     The summary gives the last message received from each ledger of the publishing cluster. That is
-    enough, because a ledger's messages are replicated in order.
+    enough, because a ledger's messages are replicated in order. The exceptions, which only a
+    restore causes, are listed separately.
     """
     state = replica.state
     forgotten, ends = Watermarks(state.forgotten), dict[OriginLedger, int]()
@@ -38,7 +41,19 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
         ledgers=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in ends.items()],
         forgotten=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in forgotten],
         deleted_created_ms=deleted_created_ms,
+        lacking=map(replica.span_of, _bounded([*lacking_runs(replica)])),
     )
+
+
+def _bounded(runs: list[Run]) -> list[Run]:
+    """Join the runs of each ledger if there are too many. The peer then resends more."""
+    if len(runs) <= MAX_LEDGERS:
+        return runs
+    joined: dict[OriginLedger, Run] = {}
+    for run in sorted(runs, key=lambda run: run.number):
+        first = joined.get(run.ledger, run)
+        joined[run.ledger] = first._replace(length=run.number + run.length - first.number)
+    return [*joined.values()]
 
 
 class Holdings:
@@ -49,20 +64,29 @@ class Holdings:
         self._forgotten = Watermarks(
             (replica.ledger_of(span), span.length) for span in holdings.forgotten
         )
+        self._lacking: dict[OriginLedger, Ranges] = {}
+        for span in holdings.lacking:
+            numbers = self._lacking.setdefault(replica.ledger_of(span), Ranges())
+            numbers.add(span.number, span.number + span.length)
 
-    def lacking(self, run: Run) -> Run:
-        """Return the messages in the range `run` that the peer lacks.
-
-        If the peer lacks no message, the returned range has a length of zero or less.
-        """
+    def lacking(self, run: Run) -> list[Run]:
+        """Return the parts of the range `run` that the peer lacks."""
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
             self._forgotten.passed(run.ledger, run.number, run.length),
         )
-        return run.within(run.first + held, run.end)
+        parts = [run.within(run.first + held, run.end)]
+        if numbers := self._lacking.get(run.ledger):
+            shift = run.first - run.number
+            inside = numbers.between(run.number, run.number + min(held, run.length))
+            parts += [run.within(first + shift, end + shift) for first, end in inside]
+        return [part for part in parts if part.length > 0]
+
+    def has_holes(self, ledger: OriginLedger) -> bool:
+        return ledger in self._lacking
 
     def reaches(self, ledger: OriginLedger, end: int) -> bool:
-        return self.lacking(Run(0, 1, ledger, end - 1)).length <= 0
+        return not self.lacking(Run(0, 1, ledger, end - 1))
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
         """Return whether the peer has seen a higher ledger id than one that this cluster now uses.

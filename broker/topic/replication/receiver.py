@@ -20,6 +20,7 @@ from broker.topic.publishing.delayed_intake import delivery_times
 from broker.topic.replication.holdings import describe
 from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
+from broker.topic.replication.schedule_comparison import PAGE_MESSAGES, delayed_state
 from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
 from broker.topic.replication.shared_subscriptions import SharedSubscriptions
@@ -113,6 +114,7 @@ class Receiver:
             entry_formats=entry_formats(replica.site.level()),
             compares_values=replica.compares_values,
             accepts_groups=inbound.accepts_groups,
+            describes_delayed=True,
         )
         try:
             await link.write(reply.SerializeToString())
@@ -155,7 +157,7 @@ class Receiver:
         self._topic.refuse_if_closing()
         raise ConnectionFailed(
             "replication link closed: the peer cluster opened a newer link, the"
-            " replication_clusters policy changed, or this cluster was upgraded"
+            " replication_clusters policy changed, or this cluster was upgraded or lacks messages"
         )
 
     async def _until(self, condition: Callable[[], bool]) -> None:
@@ -336,7 +338,11 @@ class Receiver:
                 times = tuple(sorted(frame.complete_until_ms.items()))
                 await self._replica.record_durably(Received((), times))
             confirmed += 1
-            await link.write(pb.ReplicateReply(confirmed_frames=confirmed).SerializeToString())
+            states = [await delayed_state(self._replica, span) for span in frame.describe_delayed]
+            if states:  # a former owner must not answer
+                await self._replica.record_durably(Received((), ()))
+            reply = pb.ReplicateReply(confirmed_frames=confirmed, delayed_states=states)
+            await link.write(reply.SerializeToString())
 
 
 def replicate_request(frame: bytes) -> pb.ReplicateRequest:
@@ -345,6 +351,11 @@ def replicate_request(frame: bytes) -> pb.ReplicateRequest:
         request = pb.ReplicateRequest.FromString(frame)
     except DecodeError as error:
         raise InvalidFrame(f"invalid ReplicateRequest: {error}") from error
+    if len(request.describe_delayed) > PAGE_MESSAGES:
+        raise InvalidFrame(
+            f"a peer cluster asks about {len(request.describe_delayed):,} delayed messages at once;"
+            f" the limit is {PAGE_MESSAGES}"
+        )
     for update in request.subscriptions:
         if not update.name or update.type not in pb.SubscriptionType.values():
             raise InvalidFrame(

@@ -29,6 +29,7 @@ from broker.topic.state.replication_records import GroupAdvanced, Progress, Repl
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import StateRecord
+from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import Position
 from magnetar.errors import MagnetarError
@@ -120,6 +121,8 @@ class StateLedger(Protocol):
     replication: ReplicationState
     schedule: SchedulePositions
     checkpoint_position: Position
+    unknown_outcomes: Ranges
+    floor_at_load: int
 
     @property
     def subscriptions(self) -> Mapping[str, Subscription]: ...

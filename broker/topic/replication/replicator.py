@@ -15,6 +15,7 @@ from broker.topic.replication.layout_order import shape_of
 from broker.topic.replication.link import OutboundLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.routes import Route
+from broker.topic.replication.schedule_comparison import ScheduleComparison
 from broker.topic.replication.selection import Selection
 from broker.topic.replication.sender import PendingFrame, Sender
 from broker.topic.replication.value_replicator import (
@@ -23,6 +24,7 @@ from broker.topic.replication.value_replicator import (
     UNSUPPORTED,
     ValueReplicator,
 )
+from broker.topic.replication.withdrawn_ids import find_missing_ledgers, refuse_if_undecided
 from broker.topic.schedule.core import NOTHING
 from broker.topic.schedule.records import decode_schedule_record
 from broker.topic.state.origin_map import Run, cluster_of, key_after, key_of, place_of
@@ -93,6 +95,7 @@ class Replicator:
         self._selection = Selection(replica, route)
         self.changes = CursorChanges(replica)
         self.values = ValueReplicator(replica, route, values_changed)
+        self._delayed = ScheduleComparison(replica, route.peer)
         self.traffic = TrafficCounter(replica.clock.monotonic_s())
         self.sender: Sender | None = None
         self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
@@ -108,6 +111,7 @@ class Replicator:
         has been checked.
         """
         self._has_missed = False
+        self._has_checked_ledgers = False
         self.removed_at_peer_ms = 0
         """When the peer last reported that it has deleted this draining partition, or 0."""
         self._task = asyncio.get_running_loop().create_task(
@@ -120,6 +124,7 @@ class Replicator:
 
     def stop(self) -> None:
         self._task.cancel()
+        self._delayed.release()
         free_when_unused(self)
 
     async def _run(self) -> None:
@@ -150,6 +155,10 @@ class Replicator:
 
     async def _connect_and_send(self) -> None:
         replica = self._replica
+        refuse_if_undecided(replica)
+        if not self._has_checked_ledgers:
+            await find_missing_ledgers(replica)
+            self._has_checked_ledgers = True
         self._advance(Progress(await replica.first_ordinal()))
         await self._inspect_backlog()
         await self.check_missed()
@@ -176,7 +185,11 @@ class Replicator:
                 replica, self._route, self._selection, self.changes, self._confirmed
             )
             self.values.connected(peer_compares=reply.compares_values)
-            await until_first_ends(self.sender.run(link), self.values.run())
+            await until_first_ends(
+                self.sender.run(link),
+                self.values.run(),
+                self._delayed.run(self.sender.ask, peer_answers=reply.describes_delayed),
+            )
         finally:
             self.sender = None
             self.values.disconnected()
@@ -391,6 +404,8 @@ class Replicator:
         messages, lags = logged + self._delayed_messages(), self.changes.lags()
         age_ms = clock.wall_ms() - self._oldest_ms if messages and self._oldest_ms else 0
         waiting = sender.waiting if sender else self._problem or connecting_to(self._peer)
+        if self._delayed.is_pending and not waiting:
+            waiting = f"the restored delayed messages are being compared with {self._peer}"
         if self._has_missed and not waiting:
             waiting = (
                 f"delayed messages from before {self._peer} was added or restored are sent only"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -115,6 +115,9 @@ class Sender:
         self._sent = self._cursor._replace(ordinal=-1)
         self._rate = Rate(rate_limit(replica), self._clock.monotonic_s())
         self._claims: deque[_Claim] = deque()
+        self._asked: Sequence[pb.Span] = ()
+        self._asked_after = self._sent.record
+        self._answers: asyncio.Queue[Sequence[pb.DelayedState]] = asyncio.Queue(1)
         self._changes_due = self._frame_due = True
         self.in_flight: deque[PendingFrame] = deque()
 
@@ -140,6 +143,13 @@ class Sender:
         self._changes_due = True
         self.wake()
 
+    async def ask(self, spans: Sequence[pb.Span]) -> Sequence[pb.DelayedState]:
+        """Return the states of delayed messages at the peer, once it has this cluster's changes."""
+        self._asked = spans
+        self._asked_after = self._replica.end.record
+        self.wake()
+        return await self._answers.get()
+
     async def run(self, link: ReplicationLink) -> None:
         """Send until the link ends, and raise the error that ended it."""
         self._changes.reset()
@@ -164,6 +174,8 @@ class Sender:
                 ) from None
             if reply.HasField("error"):
                 raise to_exception(reply.error)
+            if reply.delayed_states:
+                self._answers.put_nowait(reply.delayed_states)
             while confirmed < reply.confirmed_frames:
                 confirmed += 1
                 self._confirmed(self.in_flight.popleft())
@@ -238,6 +250,9 @@ class Sender:
             self._add_changes(frame, pending)
         while self._claims and self._has_sent(self._claims[0].end):
             frame.complete_until_ms.update(self._claims.popleft().complete_until_ms)
+        if self._asked and self._sent.record >= self._asked_after:
+            frame.describe_delayed.extend(self._asked)
+            self._asked = ()
         await self._schemas.add_to(frame)
         data = frame.SerializeToString()
         pending.sent = self._selection.take_sent()

@@ -7,6 +7,7 @@ import logging
 from dataclasses import replace
 from typing import Final
 
+from broker.topic.log.holes import Hole
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
@@ -16,6 +17,12 @@ from broker.topic.replication.replicator import Replicator
 from broker.topic.replication.routes import Route, routes_of
 from broker.topic.replication.shared_subscriptions import SharedSubscriptions
 from broker.topic.replication.value_receiver import ValueReceiver
+from broker.topic.replication.withdrawn_ids import (
+    refuse_if_undecided,
+    reinstate_ids,
+    withdraw_at_load,
+    withdraw_missing,
+)
 from broker.topic.state.origin_map import Run, key_after
 from broker.topic.state.replication_records import (
     TRUNCATED,
@@ -24,6 +31,7 @@ from broker.topic.state.replication_records import (
     Progress,
     Received,
 )
+from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.traffic import TrafficCounter
 from magnetar.admin.inspection_values import PeerTrace
@@ -96,6 +104,8 @@ class TopicReplication:
             self._replica.log.on_entry = self._entry_stored
             self.subscriptions.release_held(0, self._state.log.end)
             await begin_offset(self._replica)
+            withdraw_at_load(self._replica)
+            self._replica.log.on_restored_hole = self._restored_hole_found
         if self.routes or self._state.tracking:
             await self._start()
 
@@ -192,6 +202,7 @@ class TopicReplication:
                 f" {self._topic.name} in a ring, but cluster {opening.receiver} does not; set the"
                 " same replication_clusters and replication_topology in both clusters"
             )
+        refuse_if_undecided(self._replica)
         if opening.HasField("values"):
             if not self._replica.compares_values:
                 raise NotSupported(f"cannot compare values while {opening.receiver} is upgraded")
@@ -221,6 +232,14 @@ class TopicReplication:
             self.receiver.wake()
             for replicator in self._replicators.values():
                 replicator.messages_stored()
+
+    def committing(self, ordinals: Ranges) -> None:
+        """Prepare a transaction's messages for replication. Call it before storing the commit."""
+        reinstate_ids(self._replica, ordinals)
+
+    async def _restored_hole_found(self, hole: Hole) -> None:
+        if await withdraw_missing(self._replica, hole):
+            self.receiver.close()  # the peers' next links compare again
 
     def _values_changed(self) -> None:
         for replicator in self._replicators.values():
@@ -333,6 +352,7 @@ class TopicReplication:
         ):
             state.forget_oldest(state.schedule, len(state.schedule.runs))
         limit = self._replica.limits.origin_runs
+        state.cancelled.keep_newest(limit)
         if len(state.schedule.runs) > limit and not self._warned:
             self._warned = True
             _log.warning(

@@ -137,7 +137,7 @@ class Schedule:
         self.half_messages = HalfMessages(self, self._requests, clock)
         self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
         self._pauses = 0
-        """Number of active `_firing_paused` blocks.
+        """Number of `pause_firing` calls that have not been undone.
 
         While this number is above 0, no due messages are appended to the log.
         """
@@ -210,6 +210,8 @@ class Schedule:
         if position > self._positions.position:
             new_messages = len(times_ms) if isinstance(record, BatchScheduled) else 0
             self._replication.record_stored(position, new_messages, record.header.copied)
+            if isinstance(record, Cancelled):
+                self._replication.cancellation_stored(target.place for target in record.targets)
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
         self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
@@ -306,6 +308,7 @@ class Schedule:
 
         def stored(_place: Position) -> None:
             self._counters.cancelled_messages += len(targets)
+            self._replication.cancellation_stored(target.place for target in targets)
 
         return self._written(body, stored)
 
@@ -386,9 +389,14 @@ class Schedule:
         return await self._requests.cancel(places)
 
     async def move(
-        self, place: SchedulePlace, deliver_at_ms: int, copied: Copied | None = None
+        self,
+        place: SchedulePlace,
+        deliver_at_ms: int,
+        copied: Copied | None = None,
+        *,
+        only_from: ScheduleMark | None = None,
     ) -> ScheduleResult:
-        return await self._requests.move(place, deliver_at_ms, copied=copied)
+        return await self._requests.move(place, deliver_at_ms, only_from=only_from, copied=copied)
 
     async def list(
         self, *, from_ms: int = 0, until_ms: int | None = None, limit: int = 100, cursor: str = ""
@@ -545,14 +553,21 @@ class Schedule:
         Inside the `with` block, every message taken from the schedule is durable in the log, so its
         schedule record is no longer needed. Do not await inside the block.
         """
-        self._pauses += 1
+        self.pause_firing()
         try:
             while self._firing:
                 await self.wait_for_write()
             yield
         finally:
-            self._pauses -= 1
-            self.fire()
+            self.resume_firing()
+
+    def pause_firing(self) -> None:
+        """Append no due messages to the log until `resume_firing` is called."""
+        self._pauses += 1
+
+    def resume_firing(self) -> None:
+        self._pauses -= 1
+        self.fire()
 
     def _changed(self) -> None:
         """Update the memory use and resume delivery after a flush, a merge or recovery."""

@@ -18,6 +18,7 @@ selects messages of one log entry.
 - `replication_state`: the progress of replication to and from other clusters.
 - `replication_records`: the records that store this progress.
 - `origin_map`: maps local ordinals to the message ids that all clusters share.
+- `cancelled_ids`: the cancelled delayed messages, for peers that are restored.
 - `offset_state`, `offset_records`: the start offset, and an index of timestamps.
 - `priority_index`: the entries that have messages of each priority.
 - `transaction_state`, `transaction_records`: the open transactions, and the aborted messages.

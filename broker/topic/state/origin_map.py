@@ -170,6 +170,27 @@ class OriginMap:
             self.add(run)
         self.end = total
 
+    def rename(self, run: Run) -> None:
+        """Give the ledger of `run` to those of its messages that the map lists under another."""
+        for part in [*self.between(run.first, run.end)]:
+            if part.ledger == run.ledger:
+                continue
+            at = bisect_right(self.runs, part.first, key=_FIRST) - 1
+            old = self.runs[at]
+            same = self._by_ledger[old.ledger]
+            del same[same.index(old, bisect_left(same, old.number, key=_NUMBER))]
+            pieces = [
+                old.within(old.first, part.first),
+                part._replace(ledger=run.ledger),
+                old.within(part.end, old.end),
+            ]
+            pieces = [piece for piece in pieces if piece.length > 0]
+            self.runs[at : at + 1] = pieces
+            for piece in pieces:
+                insort(self._by_ledger.setdefault(piece.ledger, []), piece, key=_NUMBER)
+            if not same:
+                del self._by_ledger[old.ledger]
+
     def runs_below(self, number: int) -> int:
         """Return how many ranges lie entirely below this local message number."""
         return bisect_right(self.runs, number, key=attrgetter("end"))

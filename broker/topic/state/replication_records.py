@@ -18,7 +18,8 @@ from magnetar.ids import EntryId, LedgerId
 class RunsAdded:
     """A record that adds ranges to the map from local message numbers to cross-cluster ids.
 
-    `scheduled` selects the map for delayed messages instead of the one for the log.
+    `scheduled` selects the map for delayed messages instead of the one for the log. A range that
+    the log's map already has gets the new ledger (G14). Release 0.4 ignores such a range.
     """
 
     scheduled: bool
@@ -240,6 +241,25 @@ class ValuesCompared:
     below: int
 
 
+@dataclass(frozen=True, slots=True)
+class IdsCancelled:
+    """A record of cancelled delayed messages. It needs level `COMPARED_SCHEDULES`."""
+
+    ledger: OriginLedger
+    numbers: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleCompared:
+    """A record that a peer was asked about the delayed messages from before a restore.
+
+    `restored_below` identifies the restore. The record needs level `COMPARED_SCHEDULES`.
+    """
+
+    cluster: str
+    restored_below: int
+
+
 ReplicationRecord = (
     RunsAdded
     | Received
@@ -252,6 +272,8 @@ ReplicationRecord = (
     | RunsLost
     | ValuesCompared
     | GroupAdvanced
+    | IdsCancelled
+    | ScheduleCompared
 )
 
 
@@ -270,6 +292,8 @@ class _Kind(IntEnum):
     SHARED_WITH_SCOPE = 58
     VALUES_COMPARED = 60
     GROUP_ADVANCED = 61
+    IDS_CANCELLED = 110
+    SCHEDULE_COMPARED = 111
 
 
 def _write(record: ReplicationRecord) -> Writer:
@@ -324,8 +348,7 @@ def _write(record: ReplicationRecord) -> Writer:
             if record.seek_scope:
                 _write_ids(out, record.seek_scope)
         case AcknowledgementsHeld():
-            out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD)
-            out.text(record.name)
+            out = Writer(_Kind.ACKNOWLEDGEMENTS_HELD).values(record.name)
             _write_ledger(out, record.ledger)
             out.bitmaps(record.chunks)
         case GroupAdvanced():
@@ -333,9 +356,7 @@ def _write(record: ReplicationRecord) -> Writer:
             out.bitmaps(record.chunks)
             out.number(record.is_reset)
         case BacklogDropped():
-            out = Writer(_Kind.BACKLOG_DROPPED)
-            out.text(record.name)
-            out.number(record.below)
+            out = Writer(_Kind.BACKLOG_DROPPED).values(record.name, record.below)
         case LedgerOffset():
             out = Writer(_Kind.LEDGER_OFFSET)
             _write_numbers(
@@ -345,14 +366,18 @@ def _write(record: ReplicationRecord) -> Writer:
             out = Writer(_Kind.ORIGINS_FORGOTTEN)
             _write_ids(out, record.watermarks)
         case RunsLost():
-            out = Writer(_Kind.RUNS_LOST)
-            out.number(record.scheduled)
+            out = Writer(_Kind.RUNS_LOST).values(record.scheduled)
             out.bitmap(record.first)
             out.bitmap(record.end)
         case ValuesCompared():
-            out = Writer(_Kind.VALUES_COMPARED)
-            out.text(record.origin)
+            out = Writer(_Kind.VALUES_COMPARED).values(record.origin)
             _write_numbers(out, record.peer_start, record.start, record.below)
+        case IdsCancelled():
+            out = Writer(_Kind.IDS_CANCELLED)
+            _write_ledger(out, record.ledger)
+            _write_numbers(out, len(record.numbers), *record.numbers)
+        case ScheduleCompared():
+            out = Writer(_Kind.SCHEDULE_COMPARED).values(record.cluster, record.restored_below)
     return out
 
 
@@ -451,6 +476,10 @@ _READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
         tuple((data.number(), data.bitmap()) for _ in range(data.number())),
         bool(data.number()),
     ),
+    _Kind.IDS_CANCELLED: lambda data: IdsCancelled(
+        _read_ledger(data), tuple(data.numbers(data.number()))
+    ),
+    _Kind.SCHEDULE_COMPARED: lambda data: ScheduleCompared(data.text(), data.number()),
     _Kind.SUBSCRIPTION_SHARED: _read_shared,
     _Kind.SHARED_WITH_SCOPE: lambda data: replace(_read_shared(data), seek_scope=_read_ids(data)),
     _Kind.ACKNOWLEDGEMENTS_HELD: lambda data: AcknowledgementsHeld(

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from broker.topic.state.cancelled_ids import CancelledIds
 from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.topic.state.origin_map import (
     HERE,
@@ -26,6 +27,7 @@ from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
     GroupAdvanced,
+    IdsCancelled,
     LedgerOffset,
     OriginsForgotten,
     PeerCursor,
@@ -33,11 +35,12 @@ from broker.topic.state.replication_records import (
     ReplicationRecord,
     RunsAdded,
     RunsLost,
+    ScheduleCompared,
     SubscriptionShared,
     ValuesCompared,
 )
 from ledger.position import Position
-from magnetar.entry import EntryView, Origin, Prefix
+from magnetar.entry import EntryView, Origin, Prefix, SchedulePlace
 from magnetar.runtime.network import Buffer
 
 RUNS_PER_RECORD: Final = 2_000
@@ -126,6 +129,8 @@ class ReplicationState:
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
         self.compared: dict[str, ValuesCompared] = {}
+        self.cancelled = CancelledIds()
+        self.schedules_compared: dict[str, int] = {}
         self._written = 0, 0
         """The local message numbers up to which the id maps `log` and `schedule` have been
         persisted.
@@ -257,6 +262,11 @@ class ReplicationState:
             self.watermarks.advance(ledger, number + max(new_messages, 1))
         self.schedule.add(Run(key, new_messages, ledger, number))
 
+    def cancellation_stored(self, places: Iterable[SchedulePlace]) -> None:
+        for place in places if self.tracking else ():
+            if (run := self.schedule.at(key_of(place))) is not None:
+                self.cancelled.add(run.ledger, run.number)
+
     @property
     def unsent_records_after(self) -> list[Position]:
         """For each active peer, the position of the last schedule record that the peer has
@@ -270,6 +280,8 @@ class ReplicationState:
         match record:
             case RunsAdded():
                 for run in record.runs:
+                    if not record.scheduled and run.first < self.log.end:
+                        self.log.rename(run)
                     (self.schedule if record.scheduled else self.log).add(run)
                 self._written = self.log.end, self.schedule.end
             case Received():
@@ -316,6 +328,10 @@ class ReplicationState:
                     self.compared.clear()
             case ValuesCompared():
                 self.compared[record.origin] = record
+            case IdsCancelled():
+                self.cancelled.restore(record)
+            case ScheduleCompared():
+                self.schedules_compared[record.cluster] = record.restored_below
             case AcknowledgementsHeld():
                 held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
                 for chunk, bits in record.chunks:
@@ -324,13 +340,15 @@ class ReplicationState:
     def changes(self) -> list[ReplicationRecord]:
         """Return the records to write before the next checkpoint."""
         written, self._written = self._written, (self.log.end, self.schedule.end)
-        return [*self._origins(*written)]
+        return [*self._origins(*written), *self.cancelled.changes()]
 
     def snapshot(self) -> list[ReplicationRecord]:
         records = [*self._origins(0, 0), *self.shared.values(), *self.compared.values()]
         if self.verifies:
             records += [OriginsForgotten(tuple(self.forgotten)), *self.offsets]
         records += [BacklogDropped(*one) for one in self.dropped_below.items()]
+        records += self.cancelled.snapshot()
+        records += [ScheduleCompared(*pair) for pair in self.schedules_compared.items()]
         for name, cursor in self.groups.items():
             records += advance_records(name, cursor.floor, cursor.chunks())
         for (name, ledger), bits in self.held.items():

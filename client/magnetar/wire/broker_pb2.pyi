@@ -3032,6 +3032,7 @@ class ReplicateRequest(_message.Message):
     IDS_WENT_BACK_FIELD_NUMBER: _builtins.int
     SCHEMAS_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
+    DESCRIBE_DELAYED_FIELD_NUMBER: _builtins.int
     ids_went_back: _builtins.bool
     """The sender's new ids may be below the receiver's watermarks, so the receiver must not use the
     watermarks to detect duplicates.
@@ -3058,6 +3059,10 @@ class ReplicateRequest(_message.Message):
 
     @_builtins.property
     def values(self) -> Global___ValuesRequest: ...
+    @_builtins.property
+    def describe_delayed(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """Up to 500 delayed messages, one per span. The frame's confirmation has their states."""
+
     def __init__(
         self,
         *,
@@ -3069,14 +3074,43 @@ class ReplicateRequest(_message.Message):
         ids_went_back: _builtins.bool = ...,
         schemas: _abc.Iterable[Global___SchemaVersion] | None = ...,
         values: Global___ValuesRequest | None = ...,
+        describe_delayed: _abc.Iterable[Global___Span] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "describe_delayed", b"describe_delayed", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReplicateRequest: _TypeAlias = ReplicateRequest  # noqa: Y015
+
+@_typing.final
+class DelayedState(_message.Message):
+    """What a cluster knows of a delayed message. At most one field is set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    IS_CANCELLED_FIELD_NUMBER: _builtins.int
+    IS_DELIVERED_FIELD_NUMBER: _builtins.int
+    deliver_at_ms: _builtins.int
+    """The message waits for this time."""
+    is_cancelled: _builtins.bool
+    is_delivered: _builtins.bool
+    def __init__(
+        self,
+        *,
+        deliver_at_ms: _builtins.int = ...,
+        is_cancelled: _builtins.bool = ...,
+        is_delivered: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deliver_at_ms", b"deliver_at_ms", "is_cancelled", b"is_cancelled", "is_delivered", b"is_delivered"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DelayedState: _TypeAlias = DelayedState  # noqa: Y015
 
 @_typing.final
 class Holdings(_message.Message):
@@ -3087,6 +3121,7 @@ class Holdings(_message.Message):
     LEDGERS_FIELD_NUMBER: _builtins.int
     FORGOTTEN_FIELD_NUMBER: _builtins.int
     DELETED_CREATED_MS_FIELD_NUMBER: _builtins.int
+    LACKING_FIELD_NUMBER: _builtins.int
     deleted_created_ms: _builtins.int
     """The creation time of the last deleted topic with this name."""
     @_builtins.property
@@ -3095,16 +3130,21 @@ class Holdings(_message.Message):
     def forgotten(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
         """Each span also covers all earlier ledgers of the same origin."""
 
+    @_builtins.property
+    def lacking(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """The exceptions: messages that a restore has aborted or lost. These spans start at any number."""
+
     def __init__(
         self,
         *,
         ledgers: _abc.Iterable[Global___Span] | None = ...,
         forgotten: _abc.Iterable[Global___Span] | None = ...,
         deleted_created_ms: _builtins.int = ...,
+        lacking: _abc.Iterable[Global___Span] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_created_ms", b"deleted_created_ms", "forgotten", b"forgotten", "ledgers", b"ledgers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_created_ms", b"deleted_created_ms", "forgotten", b"forgotten", "lacking", b"lacking", "ledgers", b"ledgers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3125,6 +3165,8 @@ class ReplicateReply(_message.Message):
     COMPARES_VALUES_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
     ACCEPTS_GROUPS_FIELD_NUMBER: _builtins.int
+    DESCRIBES_DELAYED_FIELD_NUMBER: _builtins.int
+    DELAYED_STATES_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
@@ -3137,6 +3179,8 @@ class ReplicateReply(_message.Message):
     """Set in the first reply if OpenReplication.values may be used."""
     accepts_groups: _builtins.bool
     """Set in the first reply if updates may name consumer groups."""
+    describes_delayed: _builtins.bool
+    """Set in the first reply if `describe_delayed` may be used."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -3147,6 +3191,8 @@ class ReplicateReply(_message.Message):
 
     @_builtins.property
     def values(self) -> Global___ValuesReply: ...
+    @_builtins.property
+    def delayed_states(self) -> _containers.RepeatedCompositeFieldContainer[Global___DelayedState]: ...
     def __init__(
         self,
         *,
@@ -3159,10 +3205,12 @@ class ReplicateReply(_message.Message):
         compares_values: _builtins.bool = ...,
         values: Global___ValuesReply | None = ...,
         accepts_groups: _builtins.bool = ...,
+        describes_delayed: _builtins.bool = ...,
+        delayed_states: _abc.Iterable[Global___DelayedState] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "delayed_states", b"delayed_states", "describes_delayed", b"describes_delayed", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -28,6 +28,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     skipping,
     topics,
     transactions,
+    undecided,
     users,
 )
 from tests.lifecycle.steps.registry import STEPS, Step

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from magnetar import InitialPosition
@@ -38,7 +39,9 @@ async def back_up(world: World, site: Site) -> None:
 
 
 @step(5, lambda world: [site for site in restorable(world) if site in world.backups])
-async def restore(world: World, site: Site) -> None:
+async def restore(
+    world: World, site: Site, check_refill: Callable[[], Awaitable[None]] | None = None
+) -> None:
     """Restore a backup. A single site resets the model too, and a replicated one is refilled."""
     backup = world.backups[site]
     if world.chance(0.5):
@@ -64,6 +67,8 @@ async def restore(world: World, site: Site) -> None:
                 topic.ahead_of_refill |= topic.sent - sent
         await world.close_producers()
         await world.standby.start()
+    if check_refill is not None:
+        await check_refill()
     if world.standby:
         await _after_restore_beside_peer(world, site, backup)
     else:
@@ -75,6 +80,14 @@ async def restore(world: World, site: Site) -> None:
     if world.standby:
         await check_standby(world)
     await check_readable(world)
+
+
+async def restore_at_once(world: World, site: Site) -> None:
+    """Restore a single site without the checks before, which an open transaction would block."""
+    backup = world.backups[site]
+    await _stop_outdated_clients(world, backup)
+    await _put_back(world, site, backup)
+    world.model = copy.deepcopy(backup.model)
 
 
 async def _publish(world: World, topic: Topic | Log) -> None:

@@ -75,7 +75,7 @@ async def commit_and_wait_for_copy(cluster, raw, offset: int) -> None:
     await eventually(is_copied)
 
 
-async def test_transactions_since_the_backup_keep_their_outcomes(cluster):
+async def test_ended_transactions_keep_their_outcomes_and_the_open_one_is_aborted(cluster):
     async with cluster.connected() as raw:
         await raw.create("t")
         producer = await Producer.start(raw)
@@ -88,11 +88,37 @@ async def test_transactions_since_the_backup_keep_their_outcomes(cluster):
         await producer.commit_offset(3)
 
     async with cluster.restored(backup) as producer.raw:
-        assert await committed_values(producer.raw) == ([b"a"], 2)
-        assert await stable_offset(producer.raw) == (Code.UNSTABLE_OFFSET_COMMIT, -1)
-        assert not await producer.end(True)
-        assert await committed_values(producer.raw) == ([b"a", b"b"], await end_of(producer.raw))
-        assert await stable_offset(producer.raw) == (0, 3)
+        assert await producer.end(True) == Code.INVALID_PRODUCER_ID_MAPPING
+        assert not await producer.end(False)
+        await transact(await Producer.start(producer.raw, known=producer.identity[1:]), True, b"c")
+        assert await committed_values(producer.raw) == ([b"a", b"c"], await end_of(producer.raw))
+        assert await stable_offset(producer.raw) == (0, 1)
+
+
+async def test_running_producers_go_on_but_commit_no_transaction_that_the_restore_lost(cluster):
+    async def produce(raw, sequence: int) -> int:
+        batch = wire.batch(
+            b"%d" % sequence, producer_id=7, producer_epoch=0, base_sequence=sequence
+        )
+        return (await raw.produce("t", batch)).error
+
+    async with cluster.connected() as raw:
+        await raw.create("t")
+        producer = await Producer.start(raw)
+        await transact(producer, True, b"a")
+        assert not await produce(raw, 0)
+        backup = await cluster.backup()
+
+    async with cluster.restored(backup) as producer.raw:
+        raw = producer.raw
+        assert await producer.end(True) == await producer.add() == Code.INVALID_PRODUCER_ID_MAPPING
+        assert await producer.produce(b"half") == Code.UNKNOWN_PRODUCER_ID
+        lost_epoch = producer.producer_id, producer.epoch + 2
+        await transact(await Producer.start(raw, known=lost_epoch), True, b"b")
+        errors = [await produce(raw, sequence) for sequence in (0, 5, 5, 6, 9)]
+
+        assert errors == [0, 0, 0, 0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER]
+        assert (await committed_values(raw))[0] == [b"a", b"0", b"b", b"5", b"6"]
 
 
 @pytest.mark.extended

@@ -43,6 +43,7 @@ from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
     BacklogDropped,
     GroupAdvanced,
+    IdsCancelled,
     LedgerOffset,
     OriginsForgotten,
     PeerCheck,
@@ -51,6 +52,7 @@ from broker.topic.state.replication_records import (
     Received,
     RunsAdded,
     RunsLost,
+    ScheduleCompared,
     SubscriptionShared,
     ValuesCompared,
 )
@@ -170,6 +172,8 @@ RECORDS: dict[str, StateRecord] = {
     "ledger_offset": LedgerOffset(7, 9, 2**56),
     "origins_forgotten": OriginsForgotten(((EAST, 300),)),
     "runs_lost": RunsLost(True, 2**60, 2**100),
+    "ids_cancelled": IdsCancelled(EAST, (3, 2**41)),
+    "schedule_compared": ScheduleCompared("east", 2**51),
     "values_compared": ValuesCompared("east/1", 3, 300, 2**41),
     "checked_peer_cursor": PeerCursor(
         "west",

@@ -1,0 +1,154 @@
+"""Asks a peer what became of the delayed messages that waited in a restored backup (G15)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from broker.topic.replication.replica import Replica
+from broker.topic.schedule.core import NOTHING, State
+from broker.topic.schedule.runs.due import Due
+from broker.topic.state.origin_map import key_of, place_of
+from broker.topic.state.replication_records import ScheduleCompared
+from broker.topic.state.replication_state import Copied
+from magnetar.concurrency.together import all_done
+from magnetar.entry import Origin, ScheduleMark, SchedulePlace
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.clock import yield_to_loop
+from magnetar.wire import broker_pb2 as pb
+
+PAGE_MESSAGES: Final = 500
+
+Ask = Callable[[Sequence[pb.Span]], Awaitable[Sequence[pb.DelayedState]]]
+
+_log = logging.getLogger(__name__)
+
+
+class _Waiting(NamedTuple):
+    mark: ScheduleMark
+    place: SchedulePlace
+    deliver_at_ms: int
+
+
+class ScheduleComparison:
+    """The comparison with one peer. Until it ends or times out, no delayed message is delivered."""
+
+    def __init__(self, replica: Replica, peer: str) -> None:
+        self._replica = replica
+        self._peer = peer
+        self._schedule = replica.topic.schedule
+        self._restored_below = replica.log.gaps.restored_below
+        self._first_new_sequence = self._schedule.core.next_sequence
+        self._compared = NOTHING
+        self._timer: asyncio.TimerHandle | None = None
+        state = replica.state
+        self.is_pending = bool(
+            replica.is_listed
+            and self._schedule.count
+            and state.schedule.runs
+            and place_of(state.schedule.first).ledger_id < self._restored_below
+            and state.schedules_compared.get(peer) != self._restored_below
+        )
+        if self.is_pending:
+            self._schedule.pause_firing()
+            self._start_timer()
+
+    def _start_timer(self) -> None:
+        timeout_s = self._replica.limits.timeout_s
+        self._timer = asyncio.get_running_loop().call_later(timeout_s, self._time_out)
+
+    def _time_out(self) -> None:
+        self._warn("it does not respond (setting replication.timeout_s)")
+        self.release()
+
+    def _warn(self, reason: str) -> None:
+        _log.warning(
+            "%s: restored delayed messages are delivered without the cancellations and moves that"
+            " %s may know, because %s",
+            self._replica.topic.name,
+            self._peer,
+            reason,
+        )
+
+    def release(self) -> None:
+        """Let the schedule deliver its due messages."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            self._schedule.resume_firing()
+
+    async def run(self, ask: Ask, *, peer_answers: bool) -> None:
+        """Continue the comparison on a new link, and then wait until the task is cancelled."""
+        if self.is_pending and peer_answers:
+            await self._compare(ask)
+        elif self.is_pending:
+            self._warn("it runs release 0.4 or earlier")
+        self.is_pending = False
+        self.release()
+        await asyncio.Event().wait()
+
+    async def _compare(self, ask: Ask) -> None:
+        replica = self._replica
+        while page := await self._schedule.waiting(self._compared, PAGE_MESSAGES, _waiting):
+            spans = {
+                message: replica.span_of(run)
+                for _, message in page
+                if message.place.ledger_id < self._restored_below
+                and (run := replica.state.schedule.at(key_of(message.place)))
+            }
+            if spans:
+                states = await ask([*spans.values()])
+                if len(states) != len(spans):
+                    raise InvalidFrame(
+                        f"the peer described {len(states)} delayed messages instead of {len(spans)}"
+                    )
+                await self._apply(dict(zip(spans, states, strict=True)))
+                if self._timer is not None:
+                    self._timer.cancel()
+                    self._start_timer()
+            self._compared = page[-1][0]
+            if len(page) < PAGE_MESSAGES:
+                break
+            await yield_to_loop()
+        await replica.record_durably(ScheduleCompared(self._peer, self._restored_below))
+
+    async def _apply(self, states: dict[_Waiting, pb.DelayedState]) -> None:
+        cancelled = [message.place for message, state in states.items() if state.is_cancelled]
+        await self._schedule.cancel(cancelled)
+        await all_done(self._move(message, state) for message, state in states.items())
+
+    async def _move(self, message: _Waiting, state: pb.DelayedState) -> None:
+        if message.mark.sequence >= self._first_new_sequence:
+            return  # a client or another peer has moved it since the restore
+        time_ms = state.deliver_at_ms
+        if state.is_delivered:
+            time_ms = min(message.deliver_at_ms, self._replica.clock.wall_ms())
+        if time_ms > 0 and time_ms != message.deliver_at_ms:
+            # No route carries this origin, so the move cannot undo a later one at a peer.
+            local = Copied(Origin(self._replica.state.values_ledger.origin, 0, 0), 0)
+            await self._schedule.move(message.place, time_ms, local, only_from=message.mark)
+
+
+def _waiting(mark: ScheduleMark, due: Due) -> _Waiting:
+    return _Waiting(mark, due.name, due.view.deliver_at_ms(due.batch_index))
+
+
+async def delayed_state(replica: Replica, span: pb.Span) -> pb.DelayedState:
+    """Return what this cluster knows of a delayed message. Its absence proves nothing."""
+    state = replica.state
+    ledger = replica.ledger_of(span)
+    if state.cancelled.has(ledger, span.number):
+        return pb.DelayedState(is_cancelled=True)
+    if any(state.log.find(ledger, span.number, 1)):
+        return pb.DelayedState(is_delivered=True)
+    if (run := next(state.schedule.find(ledger, span.number, 1), None)) is None:
+        return pb.DelayedState()
+    known, due = await replica.topic.schedule.find(place_of(run.first))
+    if due is not None:
+        return pb.DelayedState(deliver_at_ms=due.view.deliver_at_ms(due.batch_index))
+    return pb.DelayedState(
+        is_cancelled=known is not None and known.state is State.CANCELLED,
+        is_delivered=known is not None and known.state is State.TAKEN,
+    )
