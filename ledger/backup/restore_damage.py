@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from ledger.backup.manifest import Manifest, Summary
@@ -40,6 +41,29 @@ async def read_intact(repository: BackupRepository, summary: Summary, retries: R
             ledgers.append(replace(ledger, entries=entries, lost=problem))
         else:
             ledgers.append(replace(ledger, segments=(), lost=problem))
+    return replace(manifest, ledgers=tuple(ledgers))
+
+
+def without_replicated_parts(manifest: Manifest, is_replicated: Callable[[str], bool]) -> Manifest:
+    """Leave out all of a replicated topic's damaged closed ledgers.
+
+    A peer refills a missing ledger. The lost end of one that exists would count as held.
+    """
+    closed = {
+        info.ledger_id
+        for topic in topics_in(manifest.nodes)
+        for info in topic.ledgers
+        if info.entries >= 0
+    }
+    ledgers = (
+        replace(ledger, entries=ledger.segments[-1].entries.stop, segments=())
+        if ledger.lost
+        and ledger.segments
+        and ledger.ledger_id in closed
+        and is_replicated(ledger.topic)
+        else ledger
+        for ledger in manifest.ledgers
+    )
     return replace(manifest, ledgers=tuple(ledgers))
 
 

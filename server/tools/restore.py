@@ -26,7 +26,7 @@ from ledger.backup.restore_checks import (
     require_restorable_into,
     require_space,
 )
-from ledger.backup.restore_damage import read_intact, with_earlier_states
+from ledger.backup.restore_damage import read_intact, with_earlier_states, without_replicated_parts
 from ledger.backup.restore_reader import DAMAGE as DAMAGE
 from ledger.backup.restore_reader import BackupReader, Retries
 from ledger.quorum import Quorums
@@ -46,6 +46,7 @@ from server.process import end_process
 from server.tools.connection import Cluster, connected, connected_to, objects_of
 from server.tools.restore_plan import RestorePlan, Target, listed
 from server.tools.stored_backups import chosen_backup, repository_of
+from tenants.policies import MAX_COPIES
 
 FIRST_RETRY_S: Final = 3.0
 """For how long the first request to the store is retried, where an error is often a mistake."""
@@ -90,11 +91,15 @@ class RestoreCommand:
                 f"this machine's clock is {behind_ms / 1000:,.1f} s behind the backup's moment, so"
                 " ids could be given twice; set the clock"
             )
-        if self._options["skip_damaged"]:
-            read = partial(read_intact, repository, summary, self.retries)
-        else:
-            read = partial(read_restorable, repository, summary)
-        return summary, await self.retries.run(read)
+        if not self._options["skip_damaged"]:
+            return summary, await self.retries.run(partial(read_restorable, repository, summary))
+        manifest = await self.retries.run(partial(read_intact, repository, summary, self.retries))
+        if self._options["peers"] == "keep":
+            plan = RestorePlan(manifest.nodes, Target(bookies=MAX_COPIES, keep_peers=True))
+            manifest = without_replicated_parts(
+                manifest, lambda topic: bool(plan.policies_of(topic).clusters)
+            )
+        return summary, manifest
 
     async def run(self, summary: Summary, manifest: Manifest) -> None:
         """Check the target, and fill it."""

@@ -18,6 +18,7 @@ from ledger.backup.manifest import (
     encode_manifest,
     encode_summary,
 )
+from magnetar.admin.backup_values import TopicRestore
 from magnetar.errors import InvalidFrame
 from metadata.backups import (
     BackupProgress,
@@ -26,6 +27,7 @@ from metadata.backups import (
     decode_backups,
     encode_backups,
 )
+from metadata.topic_restores import TopicRestoreRecord, decode_topic_restore, encode_topic_restore
 
 GOLDEN = Path(__file__).parent / "golden"
 ID = "20270101-120000-00abcd"
@@ -42,6 +44,12 @@ MANIFEST = Manifest(
 )
 COMPLETE = BackupProgress(ID, "b1", "s3://b/p", 1, BackupState.COMPLETE, *range(2, 12), "a flaw")
 RECORD = BackupsRecord(replace(COMPLETE, backup_id="next", state=BackupState.CANCELLED), COMPLETE)
+RESTORE = TopicRestoreRecord(
+    progress=TopicRestore("t", "u", ID, 1, 2, "failed", 3, 4, 5, ("note",), ("loss",), "error"),
+    incarnation="ab",
+    added_policies={"expiry_suspended": True},
+    adds_schemas=True,
+)
 
 
 def decoded(data: bytes) -> Manifest:
@@ -56,6 +64,7 @@ def decoded(data: bytes) -> Manifest:
     [
         ("backup_summary", SUMMARY, encode_summary, decode_summary),
         ("backups", RECORD, encode_backups, decode_backups),
+        ("topic_restore", RESTORE, encode_topic_restore, decode_topic_restore),
     ],
 )
 def test_a_record_is_stored_as_ever(name, value, encode, decode):

@@ -267,7 +267,7 @@ class PartitionCopy:
         self._gaps.add(self._end, ordinal_after_restore(used_below, now_ms))
         gaps = Gaps(
             tuple(self._gaps.between()),
-            restored_below=self._context.plan.summary.next_ledger_id,
+            restored_below=max(self.record.every_ledger, default=0) + 1,
             restored_ms=now_ms,
         )
         self.record = replace(self.record, gaps=gaps, next_ordinal=self._end)

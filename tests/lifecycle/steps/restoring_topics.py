@@ -41,6 +41,10 @@ async def restore_topic(world: World, topic: Topic) -> None:
     await until(has_ended, f"the restore of {topic} ends")
     result = await backups.restore_status()
     require(result.state == "complete", MANUAL, f"the restore is {result}")
+    lost = {*names} - {*await world.admin.subscriptions.list(copy)}
+    require(
+        not lost & owed.keys(), LOST, f"the restored topic lacks the subscriptions {listed(lost)}"
+    )
     for name in sorted(owed.keys() & names):
         wanted = {
             number for number in owed[name] if not world.model.may_be_dead_letter(name, number)

@@ -80,6 +80,26 @@ async def test_damaged_states_and_ledgers_are_restored_up_to_the_damage(tmp_path
         await back_up(client)
 
 
+async def test_a_ledger_that_peers_refill_is_left_out_as_a_whole(tmp_path, monkeypatch):
+    monkeypatch.setattr("ledger.backup.restore_reader.FIRST_DELAY_S", 0.001)
+    async with serving(tmp_path / "data") as server:
+        admin = server.client.admin
+        for topic in ("local", "shared"):
+            await send(server.client, topic, *BLOCKS)
+            await admin.topics.unload(topic)
+        await admin.clusters.rename("east")
+        await admin.clusters.create("west", f"magnetar://{server.http}")
+        await admin.policies.set({"replication_clusters": "east,west"}, topic="shared")
+        await back_up(server.client)
+    damage(tmp_path / "store", b"block 2")
+    options = {"data": tmp_path / "new", "store": f"{tmp_path}/store", "backup_id": ""}
+    for peers, expected in (("keep", {"local"}), ("drop", {"local", "shared"})):
+        command = RestoreCommand(options | {"skip_damaged": True, "peers": peers})
+        _, manifest = await command.choose()
+        partial = [ledger for ledger in manifest.ledgers if ledger.lost and ledger.segments]
+        assert {ledger.topic.rpartition("/")[2] for ledger in partial} == expected
+
+
 def test_the_start_command_has_all_options_of_the_bucket(tmp_path):
     keys = tmp_path / "keys"
     keys.write_text("aws_access_key_id = a\naws_secret_access_key = b\n")

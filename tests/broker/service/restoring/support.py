@@ -1,4 +1,4 @@
-"""A broker with a store and a Kafka port, and the steps that tests of restores share."""
+"""A broker with a store and ports for Kafka and MQTT, and the shared steps of these tests."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def site(monkeypatch):
     objects = MemoryObjects()
     async with (
         machine() as made,
-        made.broker("b1", object_store=objects, kafka_port=0, **SETTINGS) as node,
+        made.broker("b1", object_store=objects, kafka_port=0, mqtt_port=0, **SETTINGS) as node,
         Client(f"magnetar://{node.address}") as client,
     ):
         yield Site(made, node, client, objects, made.store.open_session())

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from broker.features.groups.coordinator import topic_of
 from broker.service.restoring.expiry import expiring_queues
 from ledger.backup.repository import BackupRepository
 from ledger.backup.restore_reader import BackupReader, Retries
 from magnetar.runtime.clock import SystemClock
 from tests.broker.peers.sites import eventually
+from tests.broker.protocols.kafka import raw as kafka
+from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.restoring.support import back_up, backlog, send
 
 SUSPEND = {"expiry_suspended": True}
 RESUME = {"expiry_suspended": None}
+YEAR_MS = 365 * 86_400_000
 NAMESPACE = "public/default"
 
 
@@ -89,3 +93,28 @@ async def test_a_queue_stays_and_a_restore_names_its_arguments(site, monkeypatch
     assert found >= {("x-message-ttl", f"{NAMESPACE}/q"), ("x-expires", f"{NAMESPACE}/q")}
     await admin.policies.set(RESUME, namespace=NAMESPACE)
     await eventually(names, [])
+
+
+async def test_groups_and_mqtt_sessions_stay(site, monkeypatch):
+    monkeypatch.setattr("broker.features.mqtt.clients.SUSPENDED_CHECK_S", 0.01)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    admin = site.client.admin
+    await admin.policies.set(SUSPEND)
+    async with mqtt.connected(site.node.mqtt_address, "sensor", **mqtt.PERSISTENT) as sensor:
+        await sensor.subscribe("a")
+    async with kafka.connected(site.node.kafka_address) as raw:
+        await raw.create("t")
+        assert not await raw.commit("g", "t", 0)
+        await admin.topics.unload("mqtt")
+        wall_ms = SystemClock.wall_ms
+        monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + YEAR_MS)
+
+        async def are_kept() -> list[bool]:
+            await (await site.loaded(topic_of("g"))).maintain()
+            holds = (await site.loaded("mqtt")).holds
+            has_session = any("sensor" in hold.name for hold in holds)
+            return [(await raw.committed("g", "t")).offset == 0, has_session]
+
+        assert await are_kept() == [True, True]
+        await admin.policies.set(RESUME)
+        await eventually(are_kept, [False, False])

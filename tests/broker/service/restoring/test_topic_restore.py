@@ -28,6 +28,8 @@ from metadata.topic_restores import TopicRestoreRepository
 from metadata.topics import TopicRepository
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
+from tests.broker.protocols.kafka.test_share_groups import take
+from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.restoring.support import (
     SETTINGS,
     WAIT_MS,
@@ -38,6 +40,7 @@ from tests.broker.service.restoring.support import (
     restored,
     send,
 )
+from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember
 from tests.sim.kafka.wire import batch
 
 NUMBERS = [b"%d" % number for number in range(6)]
@@ -118,6 +121,30 @@ async def test_a_running_group_gets_the_backups_offset_and_no_offset_is_given_tw
             assert offset > given
             assert await raw.values("t") == {0: b"a", 1: b"b", offset: b"new"}
             given = offset
+
+
+async def test_a_share_group_continues(site):
+    async with kafka.connected(site.node.kafka_address) as raw:
+        await raw.create("t")
+        member = ShareMember(raw.call, "first")
+        await member.heartbeat("t")
+        await raw.produce("t", batch(b"accepted", b"released"))
+        await take(member, 2)
+        assert not await member.acknowledge({0: ACCEPT, 1: RELEASE})
+        await back_up(site.client)
+        await site.client.admin.topics.delete("t", force=True)
+        await restored(site.client, "t")
+        member = ShareMember(raw.call, "second")
+        await member.heartbeat("t")
+        assert await take(member, 1) == {1: (b"released", 2)}
+
+
+async def test_the_topic_of_mqtt_is_refused(site):
+    async with mqtt.connected(site.node.mqtt_address, "sensor") as sensor:
+        await sensor.publish("a", b"value", retain=True)
+        await back_up(site.client)
+    await site.client.admin.backups.restore_topic("mqtt", new_topic="copy")
+    assert "MQTT" in (await ended(site.client)).error
 
 
 async def test_only_what_was_committed_in_the_backup_takes_effect(site, monkeypatch):
