@@ -36,6 +36,8 @@ NEW_CLUSTER_CHANCES = {1: 0.8, 2: 0.3}
 
 It depends on the number of sites, because a restore beside a peer takes much longer.
 """
+UNDECIDED_CHANCE = 0.4
+"""How often the steps are followed by the restore of a backup with an open transaction."""
 STEP_TIMEOUT_FACTOR = 5
 """A step counts as hung after this many times `TIMEOUT_S`."""
 
@@ -97,6 +99,12 @@ async def run_seed(
             await perform(f"{index:3} {step.name} {_shown(target)}", step.run(world, target))
             if Random(f"{seed} {index} check").random() < CHECK_CHANCE:
                 await perform("    check", _check(world))
+        world.random = Random(f"{seed} undecided")
+        step = STEPS["restore_undecided"]
+        is_wanted = {"restore", step.name}.isdisjoint(without) and world.chance(UNDECIDED_CHANCE)
+        if is_wanted and (targets := step.targets(world)):
+            outcome.counts[step.name] += 1
+            await perform(f"    {step.name}", step.run(world, world.random.choice(targets)))
         world.random = Random(f"{seed} new cluster")
         if "restore" not in without and world.chance(NEW_CLUSTER_CHANCES[len(world.sites)]):
             await perform("    new cluster", move_to_new_cluster(world))
