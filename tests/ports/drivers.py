@@ -581,7 +581,8 @@ class Amqp(Driver):
         try:
             yield
         except pika.exceptions.AMQPError as error:
-            raise Refused(repr(error), is_denial="ACCESS_REFUSED" in repr(error)) from error
+            is_denial = bool(re.search("ACCESS_REFUSED|NOT_ALLOWED - access to vhost", repr(error)))
+            raise Refused(repr(error), is_denial=is_denial) from error
 
     def declare(self, topic, *, exclusive=False):
         with self._refusals(), self._connection.channel() as channel:

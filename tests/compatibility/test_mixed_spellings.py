@@ -1,0 +1,74 @@
+"""Permissions for login names in a cluster that still has a real broker of release 0.4.0."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
+from demo.ports import LOOPBACK, free_port
+from demo.processes import start, stop
+from magnetar import AuthenticationBasic, AuthenticationToken, Client
+from magnetar.admin.acl_values import Acl
+from magnetar.errors import Unauthorized
+from tests.broker.access.guarded import KEY, SECRET
+from tests.broker.peers.sites import eventually
+from tests.releases import unpack
+
+pytestmark = pytest.mark.slow
+
+NAMESPACE = "public/default"
+PASSWORD = "a long password"
+ACCESS = ("--access-control=enforce", "--token-key=env:CLUSTER_KEY", "--superuser=root")
+
+
+@pytest.fixture
+def urls(tmp_path):
+    """The URLs of a broker of 0.4.0 and of one of this tree."""
+    released = unpack("0.4.0", tmp_path)
+    children = []
+    found = []
+    with ProcessCluster(tmp_path / "cluster", brokers=1, environment=released) as cluster:
+        try:
+            for name, environment in (("old", released), ("new", tree_environment())):
+                port = free_port()
+                command = magnetar("broker", "--metadata", cluster.metadata_url, *ACCESS)
+                command += (f"--port={port}", f"--admin-port={free_port()}")
+                log = cluster.directory / f"{name}.log"
+                children.append(start(name, command, log, {**environment, "CLUSTER_KEY": SECRET}))
+                children[-1].wait_until_ready(READY)
+                found.append(f"magnetar://{LOOPBACK}:{port}")
+            yield found
+        finally:
+            stop(children)
+
+
+async def allowed_is(expected: bool, urls: list[str], user: str) -> bool:
+    answers = set()
+    for url in urls:
+        async with Client(url, authentication=AuthenticationBasic(user, PASSWORD)) as client:
+            try:
+                await client.admin.topics.get("orders")
+                answers.add(True)
+            except Unauthorized:
+                answers.add(False)
+    return answers == {expected}
+
+
+async def test_both_releases_obey_new_permissions_and_ignore_an_older_grant(urls):
+    root = AuthenticationToken(KEY.sign({"sub": "root"}))
+    async with (
+        Client(urls[0], authentication=root) as old,
+        Client(urls[1], authentication=root) as new,
+    ):
+        await old.admin.topics.create("orders")
+        for client, name in ((old, "earlier"), (new, "later")):
+            await client.admin.users.create(name, PASSWORD, tenant="public")
+            await client.admin.permissions.grant(f"public/{name}", ["consume"], namespace=NAMESPACE)
+        await eventually(partial(allowed_is, True, urls, "public/later"))
+        assert await allowed_is(False, urls, "public/earlier")
+
+        denial = Acl(f"User:{NAMESPACE}/later", "all", "topic", "orders", permission="deny")
+        await new.admin.acls.create(NAMESPACE, [denial])
+        await eventually(partial(allowed_is, False, urls, "public/later"))
