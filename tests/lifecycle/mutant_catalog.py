@@ -266,17 +266,17 @@ CATALOG = (
         symptom="the group rollout of .* lacks",
     ),
     Mutant(
-        "restored_topic_loses_its_ledgers",
-        "B7: the end of a restore deletes the listed ledgers although the topic was created",
+        "restored_topic_skips_its_messages",
+        "B7: the gap of a restored topic begins before its last message",
         (
             Change(
-                "broker/service/restoring/publication.py",
-                "if not is_created and ledger_id not in used:",
-                "if True:",
+                "broker/service/restoring/partition_copy.py",
+                "self._gaps.add(self._end, ordinal_after_restore",
+                "self._gaps.add(0, ordinal_after_restore",
             ),
         ),
         sites=1,
-        symptom="LedgerNotFound|of the restored topic lacks",
+        symptom="of the restored topic lacks",
     ),
     Mutant(
         "undecided_messages_count_as_held",

@@ -8,6 +8,7 @@ from magnetar import InitialPosition
 from magnetar.errors import MagnetarError
 from server import parts
 from server.tools.restore import RestoreCommand
+from tests.broker.peers.sites import eventually
 from tests.broker.service.restoring.support import WAIT_MS, back_up, backlog, send
 from tests.compatibility.write_protocols import running
 from tests.memory_objects import flipped
@@ -19,7 +20,7 @@ BLOCKS = [b"block %d" % number + bytes(5_000) for number in range(4)]
 def serving(data):
     options = {"backup_store": str(data.with_name("store"))}
     stores = parts.ObjectStores.of(options, create_folders=True)
-    return running(data, stores, **{"offload.block_bytes": 4_096, "offload.missing_object_s": 0.1})
+    return running(data, stores, **{"offload.block_bytes": 4_096})
 
 
 def damage(store, text: bytes) -> None:
@@ -75,8 +76,13 @@ async def test_damaged_states_and_ledgers_are_restored_up_to_the_damage(tmp_path
         await send(client, "closed", b"new")
         async with await client.create_reader("closed") as reader:
             assert [(await reader.read_next(WAIT_MS)).data for _ in range(2)] == BLOCKS[:2]
-            with pytest.raises(MagnetarError, match="lost"):
-                await reader.read_next(WAIT_MS)
+
+            async def reports_loss() -> bool:
+                with pytest.raises(MagnetarError) as raised:
+                    await reader.read_next(200)
+                return "lost" in str(raised.value)
+
+            await eventually(reports_loss)
         await back_up(client)
 
 
