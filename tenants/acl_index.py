@@ -11,7 +11,14 @@ from itertools import product
 from typing import Final
 
 from magnetar.admin.acl_values import Acl
-from tenants.queue_names import EXCHANGE_PREFIX, KEPT_BYTES, escaped, fitted, kept_start
+from tenants.queue_names import (
+    EXCHANGE_PREFIX,
+    KEPT_BYTES,
+    escaped,
+    fitted,
+    kept_start,
+    topic_spelling,
+)
 from tenants.spellings import holder_of, with_copies
 
 ANY: Final = "*"
@@ -134,10 +141,11 @@ def _in_effect(tenant: str, acl: Acl) -> list[Acl]:
         if partitions := _PARTITIONS.fullmatch(acl.name):  # requests name the whole topic
             found.append(replace(acl, name=partitions[1], pattern_type="literal"))
         name = escaped(acl.name)
-        for local in (name, EXCHANGE_PREFIX + name):
-            if len(local.encode()) > KEPT_BYTES:  # the topic's name may not have all of it
-                shorten = kept_start if acl.pattern_type == "prefixed" else fitted
-                found.append(replace(acl, name=shorten(local)))
+        if len(name.encode()) > KEPT_BYTES:  # the topic's name may not have all of it
+            shorten = kept_start if acl.pattern_type == "prefixed" else fitted
+            found.append(replace(acl, name=shorten(name)))
+        if acl.pattern_type == "literal":
+            found.append(replace(acl, name=topic_spelling(EXCHANGE_PREFIX + acl.name)))
     return with_copies(tenant, found)
 
 

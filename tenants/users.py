@@ -565,22 +565,19 @@ class UserCache:
         """Return the tenants in which a user was ever created."""
         return await self._tenants.get("", self._users.tenants, self._users.watch_tenants)
 
-    async def find(
-        self, login_name: str, tenant: str, *, names_tenant: bool = False
-    ) -> list[UserRecord]:
+    async def find(self, login_name: str, tenant: str) -> list[UserRecord]:
         """Return the users that a login name can mean on a connection to `tenant`, best first.
 
-        TENANT/NAME is a tenant's user, and /NAME is the cluster's. NAME can be both. The cluster's
-        comes first, unless the client has put the tenant and a namespace before the name.
+        TENANT/NAME is a tenant's user. NAME is the cluster's user, and then that of `tenant`.
         """
         named, slash, name = login_name.rpartition("/")
         try:
             name = user_name(name)
-            check_name(named or tenant, "tenant")
+            check_name(named if slash else tenant, "tenant")
         except InvalidArgument:
             return []
-        homes = [tenant, ""] if names_tenant else ["", tenant]
-        found = [await self.get(home, name) for home in ([named] if slash else homes)]
+        homes = [named] if slash else ["", tenant]
+        found = [await self.get(home, name) for home in homes]
         return [user for user in found if user is not None]
 
     def on_change(self, callback: Callable[[], None]) -> None:

@@ -27,7 +27,7 @@ from tenants.acl_index import (
     WRITE,
     CallerAcls,
 )
-from tenants.queue_names import EXCHANGE_PREFIX, unescaped
+from tenants.queue_names import unescaped
 
 
 class AclRule(NamedTuple):
@@ -136,14 +136,12 @@ def denies_topic(acls: CallerAcls, operation: str, topic: str) -> bool:
     """Return whether an ACL denies the operation on a topic, which is given by its full name.
 
     A denial also covers the topic's MQTT filters, and the topic that keeps a queue in memory. It
-    may have the name that the clients of a queue or an exchange use.
+    may have the name that the clients of a queue use.
     """
     local = topic.rpartition("/")[2]
     names = {local, split_grant_topic(topic)[0].rpartition("/")[2]}
     if local.startswith(TEMPORARY_PREFIX):
         names.add(local.removeprefix(TEMPORARY_PREFIX).split("-", 2)[-1])
-    elif local.startswith(EXCHANGE_PREFIX):
-        names.add(local.removeprefix(EXCHANGE_PREFIX))
     if "%" in local:
         names |= {unescaped(name) for name in names}
     return any(acls.deny(TOPIC, operation, one) for one in names)

@@ -27,9 +27,7 @@ NO_CREDENTIALS: Final = "authentication is required"
 _log = logging.getLogger(__name__)
 
 
-def credentials_of(
-    header: str, certificate: bytes, tenant: str = "", *, names_tenant: bool = False
-) -> Credentials:
+def credentials_of(header: str, certificate: bytes, tenant: str = "") -> Credentials:
     """Extract the credentials from an `Authorization` header or a client certificate.
 
     If both are present, the header is used, because the certificate may belong to a proxy in front
@@ -45,9 +43,7 @@ def credentials_of(
         with suppress(ValueError):
             username, _, password = _text(b64decode(value.strip(), validate=True)).partition(":")
             if username and password:
-                return Credentials(
-                    username=username, password=password, tenant=tenant, names_tenant=names_tenant
-                )
+                return Credentials(username=username, password=password, tenant=tenant)
     raise Unauthorized(
         "invalid Authorization header; send `Authorization: Bearer TOKEN`, or `Authorization:"
         " Basic` with USER:PASSWORD in Base64; no part may be empty"

@@ -24,7 +24,7 @@ from broker.access.rules import (
 )
 from broker.access.scram_guard import ScramGuard
 from broker.access.signatures import Signatures, Signed
-from broker.access.stored_identity import StoredIdentity, roles_of
+from broker.access.stored_identity import StoredIdentity
 from broker.api.requests import LoginOutdated, NotPermitted, Principal
 from broker.settings import AuthenticationLimits
 from magnetar.enums import AccessControlMode
@@ -116,13 +116,7 @@ class AccessControl:
         return self._users
 
     async def principal(
-        self,
-        peer: str,
-        header: str,
-        certificate: bytes = b"",
-        tenant: str = "",
-        *,
-        names_tenant: bool = False,
+        self, peer: str, header: str, certificate: bytes = b"", tenant: str = ""
     ) -> Principal:
         """Return the principal for an `authorization` header and a client certificate.
 
@@ -136,7 +130,7 @@ class AccessControl:
         try:
             if forwarded := self._brokers.principal(peer, header):
                 return forwarded
-            credentials = credentials_of(header, certificate, tenant, names_tenant=names_tenant)
+            credentials = credentials_of(header, certificate, tenant)
             found = await self._authenticator.identify(credentials, peer)
         except (Unauthorized, ConnectionFailed) as error:
             if self._enforced and isinstance(error, ConnectionFailed):
@@ -165,23 +159,18 @@ class AccessControl:
                 raise
             return Principal(peer, problem=str(error), claimed=(signed.tenant, ""))
 
-    async def find_users(
-        self, login_name: str, tenant: str, *, names_tenant: bool = False
-    ) -> list[UserRecord]:
+    async def find_users(self, login_name: str, tenant: str) -> list[UserRecord]:
         """Return the stored users that a login name can mean on a connection to `tenant`.
 
         Raises the metadata store's error if a record cannot be read.
         """
         if self._users is None:
             return []
-        return await self._users.find(login_name, tenant, names_tenant=names_tenant)
+        return await self._users.find(login_name, tenant)
 
-    async def scram_user(
-        self, mechanism: str, login_name: str, tenant: str, *, names_tenant: bool
-    ) -> UserRecord | None:
-        """Choose the one user whose salt SCRAM sends. A tenant's user does not hide a superuser."""
-        users = await self.find_users(login_name, tenant, names_tenant=names_tenant)
-        users.sort(key=lambda user: self._superusers.isdisjoint(roles_of(user)))
+    async def scram_user(self, mechanism: str, login_name: str, tenant: str) -> UserRecord | None:
+        """Choose the one user whose salt SCRAM sends."""
+        users = await self.find_users(login_name, tenant)
         return next((user for user in users if user.verifiers(mechanism)), None)
 
     async def former_role(self, principal: Principal) -> str:

@@ -30,9 +30,7 @@ class ScramGuard:
         Like a real salt, its salt is the same at every broker and for every spelling of the name.
         """
         named, name = _split(login_name)
-        subject = ascii(
-            (_PURPOSE, mechanism, named if "/" in login_name else tenant, name)
-        ).encode()
+        subject = ascii((_PURPOSE, mechanism, named or tenant, name)).encode()
         salt = hmac.digest(self._keys.current, subject, "sha256")[:SALT_BYTES]
         no_key = bytes(hashlib.new(HASH_NAMES[mechanism]).digest_size)
         return Verifier(mechanism, ITERATIONS, salt, no_key, no_key)

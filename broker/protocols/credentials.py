@@ -42,24 +42,18 @@ class ConnectionCredentials:
         self._peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
         self.principal = Principal(self._peer, problem="the client has not logged in")
 
-    async def identify(
-        self, header: str, tenant: str = "", *, names_tenant: bool = False
-    ) -> Principal:
+    async def identify(self, header: str, tenant: str = "") -> Principal:
         """Return the caller with this `authorization` header, even if it is invalid."""
-        found = await self._broker.access.principal(
-            self._peer, header, self._certificate, tenant, names_tenant=names_tenant
-        )
+        found = await self._broker.access.principal(self._peer, header, self._certificate, tenant)
         return self._on_connection(found)
 
-    async def log_in(
-        self, header: str, *, again: bool = False, tenant: str = "", names_tenant: bool = False
-    ) -> None:
+    async def log_in(self, header: str, *, again: bool = False, tenant: str = "") -> None:
         """Set the credentials. Raises Unauthorized or ConnectionFailed.
 
         If they replace earlier ones, they must give the same roles. A plain user name is also
-        sought among the users of `tenant`, and first there if the client's login `names_tenant`.
+        sought among the users of `tenant`.
         """
-        await self._accept(await self.identify(header, tenant, names_tenant=names_tenant), again)
+        await self._accept(await self.identify(header, tenant), again)
 
     async def log_in_user(self, user: UserRecord, verifier: Verifier, *, again: bool) -> None:
         """Like `log_in`, for a client that has proved that it knows the verifier's password."""

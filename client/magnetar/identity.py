@@ -27,8 +27,6 @@ class Credentials:
     """The client's certificate in DER, already verified by the TLS handshake."""
     tenant: str = ""
     """The tenant that a Kafka, AMQP or MQTT client with a password names. It is unverified."""
-    names_tenant: bool = False
-    """Whether the client has put that tenant before its user name."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,11 +110,9 @@ async def test_a_plain_name_means_the_clusters_user_first(users, session) -> Non
     only = await users.create("shop", "b", "pw")
     cache = UserCache(session)
     assert await cache.find("a", "shop") == [both, own]
-    assert await cache.find("a", "shop", names_tenant=True) == [own, both]
-    assert await cache.find("/a", "shop") == [both]
     assert await cache.find("shop/a", "public") == [own]
     assert await cache.find("b", "shop") == [only]
-    for name in ("b", "/b", "shop/", "x/shop/a", ""):
+    for name in ("b", "/a", "shop/", "x/shop/a", ""):
         assert await cache.find(name, "public") == []
 
 

@@ -43,9 +43,7 @@ class StoredUsersProvider(PasswordProvider):
         named = credentials.username.rpartition("/")[0] or tenant
         share = await tenant_of(self._users, named)
         with self._checks.admitted(share, peer, credentials.username) as source:
-            users = await self._users.find(
-                credentials.username, tenant, names_tenant=credentials.names_tenant
-            )
+            users = await self._users.find(credentials.username, tenant)
             # Only a connection that has a tenant can mean its user as well as the cluster's.
             candidates: Sequence[UserRecord | None] = users if credentials.tenant else users[:1]
             for user in candidates or [None]:

@@ -123,9 +123,7 @@ class Login:
         header, named = (_plain if self._mechanism == PLAIN else _bearer)(message)
         namespace = _namespace(named)
         self._check_namespace(namespace)
-        await self._client.credentials.log_in(
-            header, again=self.is_in_use, tenant=namespace.tenant, names_tenant=bool(named)
-        )
+        await self._client.credentials.log_in(header, again=self.is_in_use, tenant=namespace.tenant)
         await self._finish(namespace)
         return b""
 
@@ -134,7 +132,7 @@ class Login:
         exchange = ScramExchange(HASH_NAMES[mechanism], first)
         named, name = _split_user(exchange.username)
         namespace = _namespace(named)
-        user = await access.scram_user(mechanism, name, namespace.tenant, names_tenant=bool(named))
+        user = await access.scram_user(mechanism, name, namespace.tenant)
         invented = access.scram.invented(mechanism, name, namespace.tenant)
         verifiers = (user.verifiers(mechanism) if user else ()) or (invented,)
         self._challenged = _Challenged(exchange, namespace, name, user, verifiers)

@@ -61,7 +61,7 @@ async def log_in(
     try:
         topic, user = topic_and_user(login.user)
         header = password_header(user, login.password) if login.password else ""
-        await credentials.log_in(header, tenant=topic.tenant, names_tenant=user != login.user)
+        await credentials.log_in(header, tenant=topic.tenant)
         await broker.internal_topics.refuse("connect to", topic)
     except NotPermitted:
         raise

@@ -64,7 +64,7 @@ class DefinitionsImporter:
         principal = require_principal()
         broker = self._services.broker
         tenants = self._services.tenants
-        await broker.permit(principal, "cluster.get", Resource())
+        await broker.permit(principal, "definitions.import", Resource())
         if await broker.access.allows(principal, "tenants.create", Resource()):
             return
         for tenant in (principal.tenant,) if principal.tenant else await tenants.list_tenants():

@@ -141,4 +141,4 @@ async def test_only_an_administrator_of_the_tenant_sees_and_changes_its_users(no
 
         assert await alter(boss, SHA_512) == {"new": 0}
         assert await describe(root) == {}
-    assert await accepts(node, f"{SALES}//new", SECRET), "the cluster's user is not changed"
+    assert await accepts(node, f"{SALES}/new", SECRET), "the cluster's user is not changed"
