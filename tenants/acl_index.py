@@ -11,14 +11,7 @@ from itertools import product
 from typing import Final
 
 from magnetar.admin.acl_values import Acl
-from tenants.queue_names import (
-    EXCHANGE_PREFIX,
-    KEPT_BYTES,
-    escaped,
-    fitted,
-    kept_start,
-    topic_spelling,
-)
+from tenants.queue_names import EXCHANGE_PREFIX, KEPT_BYTES, escaped, fitted, kept_start
 from tenants.spellings import holder_of, with_copies
 
 ANY: Final = "*"
@@ -140,12 +133,15 @@ def _in_effect(tenant: str, acl: Acl) -> list[Acl]:
     if acl.resource_type == TOPIC:
         if partitions := _PARTITIONS.fullmatch(acl.name):  # requests name the whole topic
             found.append(replace(acl, name=partitions[1], pattern_type="literal"))
-        name = escaped(acl.name)
-        if len(name.encode()) > KEPT_BYTES:  # the topic's name may not have all of it
-            shorten = kept_start if acl.pattern_type == "prefixed" else fitted
-            found.append(replace(acl, name=shorten(name)))
-        if acl.pattern_type == "literal":
-            found.append(replace(acl, name=topic_spelling(EXCHANGE_PREFIX + acl.name)))
+        names = [escaped(acl.name)]
+        is_literal = acl.pattern_type == "literal"
+        # A plain prefix is not extended to exchanges, whose clients it never refused.
+        if is_literal or acl.name.startswith(EXCHANGE_PREFIX):
+            names.append(EXCHANGE_PREFIX + escaped(acl.name.removeprefix(EXCHANGE_PREFIX)))
+        for name in names:
+            found.append(replace(acl, name=fitted(name)))
+            if not is_literal and len(name.encode()) > KEPT_BYTES:  # the topic may have less of it
+                found.append(replace(acl, name=kept_start(name)))
     return with_copies(tenant, found)
 
 

@@ -27,7 +27,7 @@ from tenants.acl_index import (
     WRITE,
     CallerAcls,
 )
-from tenants.queue_names import unescaped
+from tenants.queue_names import EXCHANGE_PREFIX, unescaped
 
 
 class AclRule(NamedTuple):
@@ -142,6 +142,8 @@ def denies_topic(acls: CallerAcls, operation: str, topic: str) -> bool:
     names = {local, split_grant_topic(topic)[0].rpartition("/")[2]}
     if local.startswith(TEMPORARY_PREFIX):
         names.add(local.removeprefix(TEMPORARY_PREFIX).split("-", 2)[-1])
+    elif local.startswith(EXCHANGE_PREFIX):
+        names.add(EXCHANGE_PREFIX + unescaped(local.removeprefix(EXCHANGE_PREFIX)))
     if "%" in local:
         names |= {unescaped(name) for name in names}
     return any(acls.deny(TOPIC, operation, one) for one in names)

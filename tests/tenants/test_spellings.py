@@ -167,11 +167,18 @@ async def test_a_stored_denial_of_a_login_name_applies(shop, name, denied):
 @pytest.mark.parametrize("resource_of", [queue_resource, exchange_resource])
 @pytest.mark.parametrize("name", ["pay roll", "10%", "a%20b", "__x", "a-partition-1", "a " * 120])
 async def test_a_stored_denial_of_a_queue_or_an_exchange_applies(shop, name, resource_of):
-    for given, pattern_type in ((name, "literal"), (name[:-1], "prefixed")):
+    prefix = "__exchange-" * (resource_of is exchange_resource) + name[:-1]
+    for given, pattern_type in ((name, "literal"), (prefix, "prefixed")):
         allowance = Acl("User:alice", "all", "topic", given, pattern_type)
         await shop.store_as_given(acls=(EVERYBODY, replace(allowance, permission="deny")))
         assert not await shop.publishes(ALICE, resource_of(SALES, name))
         assert await shop.publishes(ALICE)
+
+
+async def test_a_denied_prefix_of_topics_leaves_exchanges_alone(shop):
+    denial = Acl("User:alice", "all", "topic", "pay", "prefixed", permission="deny")
+    await shop.store_as_given(acls=(EVERYBODY, denial))
+    assert await shop.publishes(ALICE, exchange_resource(SALES, "payments"))
 
 
 async def test_a_stored_denial_of_a_partition_applies_to_its_topic(shop):
