@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Final
 
 from ledger.backup.manifest import Segment, Summary
@@ -31,7 +32,7 @@ class Rechecks:
         self._pace = pace
         self._results: dict[tuple[LedgerId, Segment], bool] = {}
         self._has_damage = False
-        self._failures: Counter[tuple[LedgerId, Segment]] = Counter()
+        self._failures: Counter[Summary | tuple[LedgerId, Segment]] = Counter()
         self._trusted: set[tuple[LedgerId, Segment]] = set()
         self._previous: set[tuple[LedgerId, Segment]] = set()
         self._stored: dict[LedgerId, set[Segment]] = {}
@@ -92,8 +93,10 @@ class Rechecks:
 
     async def _segments_of(self, summary: Summary) -> set[tuple[LedgerId, Segment]] | None:
         try:
-            manifest = await self._repository.read_manifest(summary)
-        except (InvalidFrame, ObjectDamaged, ObjectNotFound):
+            async with self._reading(summary):
+                manifest = await self._repository.read_manifest(summary)
+        except (InvalidFrame, ObjectDamaged, ObjectNotFound) as error:
+            _log.warning("backup %s has a damaged manifest: %s", summary.backup_id, error)
             return None
         return {
             (ledger.ledger_id, segment)
@@ -104,7 +107,10 @@ class Rechecks:
     async def _is_whole(self, ledger_id: LedgerId, segment: Segment) -> bool:
         if (ledger_id, segment) not in self._results:
             try:
-                await self._verify(ledger_id, segment)
+                async with self._reading((ledger_id, segment)):
+                    await self._repository.verify_segment(
+                        self._series, ledger_id, segment, self._pace
+                    )
             except (ObjectDamaged, ObjectNotFound) as error:
                 _log.warning("an earlier backup has a damaged object: %s", error)
                 self._results[ledger_id, segment] = False
@@ -113,15 +119,16 @@ class Rechecks:
                 self._results[ledger_id, segment] = True
         return self._results[ledger_id, segment]
 
-    async def _verify(self, ledger_id: LedgerId, segment: Segment) -> None:
-        """A segment that a working store cannot return, as from a bad sector, counts as damaged."""
+    @asynccontextmanager
+    async def _reading(self, item: Summary | tuple[LedgerId, Segment]) -> AsyncIterator[None]:
+        """An object that a working store cannot return, as from a bad sector, counts as damaged."""
         try:
-            await self._repository.verify_segment(self._series, ledger_id, segment, self._pace)
+            yield
         except (ObjectDamaged, ObjectNotFound, StoreThrottled):
             raise
         except ObjectStoreError as error:
             await self._repository.has_series(self._series)  # it fails during an outage
-            self._failures[ledger_id, segment] += 1
-            if self._failures[ledger_id, segment] < READ_ATTEMPTS:
+            self._failures[item] += 1
+            if self._failures[item] < READ_ATTEMPTS:
                 raise
             raise ObjectDamaged(str(error)) from error

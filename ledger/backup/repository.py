@@ -40,6 +40,7 @@ from magnetar.runtime.object_store import (
     ObjectNotFound,
     ObjectStore,
     ObjectStoreError,
+    StoreThrottled,
     put_bytes,
 )
 
@@ -74,10 +75,15 @@ class BackupRepository:
         self._timeout_s = timeout_s
 
     async def list(self, series: str = "") -> Listing:
-        """List the backups of one series, or of all, which also lists their segments."""
+        """List the backups of one series, or of all, which also lists their segments.
+
+        A failed read fails the listing of a series, because its numbers and deletions depend on
+        each summary. The listing of all goes on, so that the other backups can be restored.
+        """
         folder = f"{FOLDER}/{series}/summaries" if series else FOLDER
         keys = [one.key async for one in self._list(folder) if _is_summary(one.key)]
         backups, unreadable = [], []
+        failures: dict[str, ObjectStoreError] = {}
 
         async def read(key: str) -> None:
             try:
@@ -86,8 +92,20 @@ class BackupRepository:
                 pass  # deleted meanwhile
             except (InvalidFrame, NotSupported) as error:
                 unreadable.append(f"{key}: {error}")
+            except ObjectStoreError as error:
+                failures[key] = error
+                if isinstance(error, StoreThrottled) or len(failures) >= AT_ONCE:
+                    raise
 
         await for_each(read, keys, AT_ONCE)
+        for key, failure in failures.items():
+            if not backups:
+                raise failure
+            if series:
+                raise ObjectStoreError(
+                    f"{failure}; if only {key} stays unreadable, delete it to give up its backup"
+                ) from failure
+            unreadable.append(f"{key}: {failure}")
         backups.sort(key=lambda one: (one.number if series else one.moment_ms, one.backup_id))
         return Listing(tuple(backups), tuple(sorted(unreadable)))
 
@@ -147,6 +165,10 @@ class BackupRepository:
     async def has_series(self, series: str) -> bool:
         """Return whether the store has a manifest of the series, even without its summary."""
         return bool([found async for found in self._list(f"{FOLDER}/{series}/manifests")])
+
+    async def confirm_reads(self, summary: Summary) -> None:
+        """Read a byte of a backup, to tell an outage from the failure of one object."""
+        await self._get(_key(summary.series, "summaries", summary.backup_id), 0, 1)
 
     async def delete_except(
         self,

@@ -14,7 +14,7 @@ from ledger.offload.layout import ObjectDamaged
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported, ResourceNotFound
 from magnetar.ids import LedgerId
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
+from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
 from metadata.levels import LEVEL
 
 AT_ONCE: Final = 8
@@ -95,6 +95,13 @@ class Verification:
                     await self._read(ledger, segment)
                 except (ObjectDamaged, ObjectNotFound) as error:
                     self._note_damage(ledger, str(error))
+                    self._wrong.append((ledger.ledger_id, segment))
+                except StoreThrottled:
+                    raise
+                except ObjectStoreError as error:
+                    await repository.confirm_reads(self._summary)
+                    # It is not in `damaged`: a restore must not skip what it may yet read.
+                    self._flaws.append(Flaw(str(error), ledger.topic))
                     self._wrong.append((ledger.ledger_id, segment))
 
         await for_each(check, manifest.ledgers, AT_ONCE)

@@ -40,6 +40,15 @@ async def series_of(node, store, count):
     return keys
 
 
+def fail_reads(store, *keys):
+    def bad_sector(key, data):
+        if key in keys:
+            raise ObjectStoreError("input/output error")
+        return data
+
+    store.on_get = bad_sector
+
+
 def damage(store, key):
     store.objects[key] = flipped(store.objects[key], 40)
 
@@ -99,15 +108,54 @@ async def test_reused_segments_are_checked_in_turn(made):
 async def test_a_segment_that_cannot_be_read_is_copied_again(made):
     node = await broker(made, recheck_period=1)
     [unreadable] = await series_of(node, made.object_store, 1)
+    fail_reads(made.object_store, unreadable)
 
-    def bad_sector(key, data):
-        if key == unreadable:
-            raise ObjectStoreError("input/output error")
-        return data
-
-    made.object_store.on_get = bad_sector
     assert (await backed_up(node, keep=1)).deleted_backups == 1
     assert await intact(node) == [True]
+
+
+async def test_a_verification_marks_an_unreadable_segment_and_goes_on(made):
+    node = await broker(made, recheck_period=0)
+    store = made.object_store
+    keys = await series_of(node, store, 2)
+    _, during_outage = await verifications(node)
+    _, verification = await verifications(node)
+    fail_reads(store, *(key for key in store.objects if "/manifests/" not in key))
+    with pytest.raises(ObjectStoreError):
+        await during_outage.run()
+    fail_reads(store, *keys)
+
+    assert [flaw.topic for flaw in await verification.run()] == [TOPIC, TOPIC]
+    assert not verification.damaged
+    await verification.mark_damage()
+    await backed_up(node)
+    assert await intact(node) == [False, False, True]
+
+
+async def test_an_unreadable_manifest_does_not_stop_later_backups(made):
+    node = await broker(made, retry_s=10)
+    store = made.object_store
+    await series_of(node, store, 1)
+    fail_reads(store, *(key for key in store.objects if "/manifests/" in key))
+
+    assert (await backed_up(node, keep=1)).deleted_backups == 1
+    assert await intact(node) == [True]
+
+
+async def test_an_unreadable_summary_hides_no_other_backup_from_a_restore(made):
+    node = await broker(made)
+    store = made.object_store
+    await series_of(node, store, 2)
+    older, newer = (key for key in store.objects if "/summaries/" in key)
+    repository = node.broker.parts.backups.repository()
+    fail_reads(store, older)
+
+    assert await intact(node) == [True]
+    assert (await repository.list()).unreadable == (f"{older}: input/output error",)
+    assert f"{older} stays unreadable, delete it" in (await backed_up(node)).error
+    fail_reads(store, older, newer)
+    with pytest.raises(ObjectStoreError, match=r"error$"):
+        await repository.list()
 
 
 async def test_a_store_that_has_become_empty_takes_only_a_full_backup(made):
