@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, SKIPPED, Hold
@@ -44,18 +45,21 @@ class SkippedMessages:
         topic = self._topic
         if not self._is_unsubscribed or not (holds := topic.holds.of_kind(FIRST_SUBSCRIPTION)):
             return NO_UNREAD
-        earlier = topic.log.offsets.skipped
-        first = max(holds[0].ordinal, self._first_stored, earlier[-1].end if earlier else 0)
-        if first >= floor or not (count := topic.log.messages_between(first, floor)):
+        start = max(holds[0].ordinal, self._first_stored)
+        if start >= floor or not (count := topic.log.messages_between(start, floor)):
             return NO_UNREAD
-        until_ms = self._clock.wall_ms() + self._retention_ms
-        step_ms = max(self._retention_ms // MAX_RANGES, 1)
-        if earlier and earlier[-1].until_ms // step_ms == until_ms // step_ms:
-            first = earlier[-1].first
-        record = MessagesSkipped(first, floor, until_ms)
-        topic.log.offsets.apply(record)
-        topic.write_state(record, lambda _error: None)  # it precedes the subscription's record
-        unread = UnreadMessages(count, until_ms)
+        self._keep(start, floor)
+        kept = [skipped for skipped in self._kept(start) if skipped.first < floor]
+        kept_from = kept[0].first if kept else floor
+        if ended := topic.log.messages_between(start, kept_from):
+            _log.warning(
+                "%s: %d message(s) that earlier subscriptions have skipped too are no longer kept",
+                topic.name,
+                ended,
+            )
+        if ended == count:
+            return NO_UNREAD
+        unread = UnreadMessages(count - ended, kept[0].until_ms)
         subscription, _, member = name.partition(SEPARATOR)
         _log.warning("%s", unread.warning(topic.name, subscription, member))
         return unread
@@ -65,17 +69,10 @@ class SkippedMessages:
         log = self._topic.log
         if not log.offsets.skipped:
             return None
-        start = self._first_stored
-        now_ms = self._clock.wall_ms()
-        ranges = [
-            (max(skipped.first, start), skipped.end)
-            for skipped in log.offsets.skipped
-            if skipped.until_ms > now_ms and skipped.end > start
-        ]
-        if not ranges:
+        if not (kept := self._kept(self._first_stored)):
             return None
-        count = sum(log.messages_between(first, end) for first, end in ranges)
-        return Hold(SKIPPED, "", ranges[0][0], messages=count)
+        count = sum(log.messages_between(skipped.first, skipped.end) for skipped in kept)
+        return Hold(SKIPPED, "", kept[0].first, messages=count)
 
     def maintain(self) -> None:
         """Forget the ranges that have ended, and end all if they would stop a tenant's writes."""
@@ -90,10 +87,46 @@ class SkippedMessages:
                 topic.name,
                 holds[0].messages,
             )
-            record = MessagesSkipped(first=0, end=offsets.skipped[-1].end, until_ms=0)
-            offsets.apply(record)
-            topic.write_state(record, lambda _error: None)
-        offsets.forget_skipped(self._clock.wall_ms())
+            self._write(MessagesSkipped(first=0, end=offsets.skipped[-1].end, until_ms=0))
+        if (now_ms := self._clock.wall_ms()) >= self._restored_until_ms:
+            offsets.forget_skipped(now_ms)
+
+    def _keep(self, start: int, floor: int) -> None:
+        now_ms = self._clock.wall_ms()
+        until_ms = now_ms + self._retention_ms
+        step_ms = max(self._retention_ms // MAX_RANGES, 1)
+        first = start
+        if earlier := self._topic.log.offsets.skipped:
+            last = earlier[-1]
+            if last.until_ms <= now_ms and last.end > start:
+                # The subscription that skipped this range was deleted, so the topic has kept it.
+                self._write(replace(last, until_ms=until_ms))
+            if last.end >= floor:
+                return
+            is_merged = last.until_ms // step_ms == until_ms // step_ms
+            first = last.first if is_merged else max(start, last.end)
+        self._write(MessagesSkipped(first, floor, until_ms))
+
+    def _write(self, record: MessagesSkipped) -> None:
+        """Nothing waits for the record, because a new subscription's own record follows it."""
+        self._topic.log.offsets.apply(record)
+        self._topic.write_state(record, lambda _error: None)
+
+    def _kept(self, start: int) -> list[MessagesSkipped]:
+        """Return the ranges whose time has not ended, without the messages before `start`."""
+        now_ms = self._clock.wall_ms()
+        kept = []
+        for skipped in self._topic.log.offsets.skipped:
+            until_ms = max(skipped.until_ms, self._restored_until_ms) if skipped.until_ms else 0
+            if until_ms > now_ms and skipped.end > start:
+                kept.append(MessagesSkipped(max(skipped.first, start), skipped.end, until_ms))
+        return kept
+
+    @property
+    def _restored_until_ms(self) -> int:
+        """The time starts again at a restore, which would otherwise delete the messages at once."""
+        restored_ms = self._topic.log.gaps.restored_ms
+        return restored_ms + self._retention_ms if restored_ms else 0
 
     @property
     def _is_unsubscribed(self) -> bool:

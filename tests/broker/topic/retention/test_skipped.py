@@ -136,3 +136,31 @@ async def test_an_older_broker_could_still_load_the_topic(node, sdk, monkeypatch
     await sdk.admin.topics.unload(TOPIC)
     await sdk.admin.topics.stats(TOPIC)
     assert not node.broker.registry.get(TOPIC).log.offsets.skipped
+
+
+@pytest.mark.parametrize("minutes", [10, 120])
+async def test_a_deleted_subscription_does_not_take_the_hour_or_the_warning(
+    node, sdk, advance, caplog, minutes
+):
+    await publish(sdk, 5)
+    await sdk.admin.subscriptions.create(TOPIC, "passing")
+    await sdk.admin.subscriptions.delete(TOPIC, "passing")
+    advance(minutes)
+
+    await (await sdk.subscribe(TOPIC, "first")).close()
+
+    assert await left_by_retention(node, sdk) == 5
+    (text,) = warnings(caplog, "magnetar")
+    assert "skips 5 unread" in text
+
+
+async def test_a_daily_subscription_keeps_nothing_for_ever(node, sdk, advance, caplog):
+    left = []
+    for _ in range(4):
+        await publish(sdk, 1)
+        await sdk.admin.subscriptions.create(TOPIC, "passing")
+        left.append(await left_by_retention(node, sdk))
+        await sdk.admin.subscriptions.delete(TOPIC, "passing")
+        advance(24 * 60)
+    assert left == [1, 2, 2, 2]
+    assert caplog.text.count("1 message(s) that earlier subscriptions have skipped") == 2
