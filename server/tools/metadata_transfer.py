@@ -23,6 +23,7 @@ from metadata.store import MetadataStore, child_names
 from metadata.tenants import PoliciesRecord, PolicyRepository
 from server.security import Security
 from server.tools.export_file import Nodes
+from server.tools.restore_plan import without_resumed_expiry
 from tenants.policies import EXPIRY_SUSPENDED
 
 _AT_ONCE: Final = 64
@@ -123,9 +124,14 @@ def with_copies(nodes: Nodes, copies: int) -> Nodes:
 
 
 async def suspend_expiry(store: MetadataStore) -> None:
-    """Set the cluster's policy. Raises ResourceInUse if brokers run, and NotFound."""
+    """Suspend it for all topics. Raises ResourceInUse if brokers run, and NotFound."""
     await read_cluster(store)
     await require_no_broker(store)
+    nodes: Nodes = {}
+    for folder in (paths.TENANTS, paths.TOPIC_POLICIES):
+        nodes |= await _read_all(store, folder)
+    for path, value in without_resumed_expiry(nodes).items():
+        await store.put(path, value, (await store.get(path)).version)
     repository = PolicyRepository(store)
     version: int | None = None
     try:
@@ -147,9 +153,10 @@ async def _require_stopped(store: MetadataStore) -> None:
         )
 
 
-async def _read_all(store: MetadataStore) -> Nodes:
+async def _read_all(store: MetadataStore, folder: str = "") -> Nodes:
     nodes: Nodes = {}
-    found = [f"/{name}" for name in await store.children("/") if f"/{name}" != paths.ZOOKEEPER_OWN]
+    names = await (child_names(store, folder) if folder else store.children("/"))
+    found = [path for name in names if (path := f"{folder}/{name}") != paths.ZOOKEEPER_OWN]
 
     async def read(path: str) -> None:
         nodes[path] = (await store.get(path)).value

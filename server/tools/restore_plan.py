@@ -64,8 +64,7 @@ class RestorePlan:
         self._levels: dict[str, Policies] = {paths.CLUSTER_POLICIES: {}}
         """The policies of the cluster, then the namespaces and then the topics, by path."""
         for path in sorted(filter(nodes.get, filter(_has_policies, nodes)), key=_depth):
-            decode = decode_namespace if _is_namespace(path) else decode_policies
-            self._levels[path] = dict(decode(nodes[path]).policies)
+            self._levels[path] = _policies_in(path, nodes[path])
         before = {path: dict(policies) for path, policies in self._levels.items()}
         self._quorums: dict[str, Quorums] = {}
         self._policies: dict[frozenset[tuple[str, object]], TopicPolicies] = {}
@@ -107,9 +106,8 @@ class RestorePlan:
 
     def _suspend_expiry(self) -> None:
         if self._target.suspend_expiry or self._target.policies.get(EXPIRY_SUSPENDED):
-            for policies in self._levels.values():
-                if policies.get(EXPIRY_SUSPENDED) is False:
-                    del policies[EXPIRY_SUSPENDED]
+            for path in without_resumed_expiry(self.nodes):
+                del self._levels[path][EXPIRY_SUSPENDED]
             self._levels[paths.CLUSTER_POLICIES][EXPIRY_SUSPENDED] = True
         if self.is_expiry_suspended:
             self.notes.append(
@@ -253,6 +251,21 @@ def _quorums(ack: int, write: int, ensemble: int, factor: int, kafka_configs: st
         kafka_configs=kafka_configs,
     )
     return Quorums(ensemble, write, effective_ack_quorum(policies))
+
+
+def without_resumed_expiry(nodes: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return new values for the nodes whose policies would override a suspension of expiry."""
+    changed = {}
+    for path in filter(nodes.get, filter(_has_policies, nodes)):
+        policies = _policies_in(path, nodes[path])
+        if policies.pop(EXPIRY_SUSPENDED, None) is False:
+            changed[path] = _with_policies(path, nodes[path], policies)
+    return changed
+
+
+def _policies_in(path: str, value: bytes) -> Policies:
+    decode = decode_namespace if _is_namespace(path) else decode_policies
+    return dict(decode(value).policies)
 
 
 def _depth(path: str) -> int:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+import math
+from collections.abc import AsyncIterator, Iterator, Mapping
+from typing import Final
 
 from broker.api.internal_topics import TOPOLOGY_TOPIC
 from broker.features.queues.records import FORMAT, QueueRecord, QueueStore
@@ -13,8 +15,12 @@ from ledger.backup.mirror import topics_in
 from ledger.backup.restore_reader import BackupReader
 from magnetar.errors import CorruptRecord
 from magnetar.topic import TopicName
+from metadata import paths
+from metadata.tenants import decode_namespace, decode_policies
 from metadata.topics import TopicRecord
-from tenants.policies import UNLIMITED, BacklogQuotaPolicy, TopicPolicies
+from tenants.policies import UNLIMITED, BacklogQuotaPolicy, Level, TopicPolicies, checked_from_store
+
+_KEEPING: Final = ("backlog_quota_", "compaction_", "retention_")
 
 
 def expiring_policies(
@@ -38,6 +44,42 @@ def expiring_policies(
     evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
     if evicts and UNLIMITED < policies.backlog_quota_age_ms <= max_age_ms:
         yield "backlog_quota_age_ms"
+
+
+def stricter_policies(
+    nodes: Mapping[str, bytes], source: TopicName, policies: TopicPolicies
+) -> Iterator[str]:
+    """Yield the policies under which a topic's copy keeps less than the original in the backup."""
+    former = _former_policies(nodes, source)
+    if policies.retention_ms < former.retention_ms:
+        yield "retention_minutes"
+    if _is_lower(policies.retention_bytes, former.retention_bytes):
+        yield "retention_bytes"
+    if _is_lower(_evicted_above(policies), _evicted_above(former)):
+        yield "backlog_quota_bytes"
+    if former.compacts and not policies.compacts and policies.retention_ms < math.inf:
+        yield "compaction_threshold_bytes"
+
+
+def _former_policies(nodes: Mapping[str, bytes], topic: TopicName) -> TopicPolicies:
+    stored: dict[str, object] = {}
+    namespace = paths.namespace(topic.tenant, topic.namespace)
+    for path in (paths.CLUSTER_POLICIES, namespace, paths.topic_policies(topic.full)):
+        if value := nodes.get(path):
+            decode = decode_namespace if path == namespace else decode_policies
+            stored.update(decode(value).policies)
+    # The quorums are consistent only with the original's defaults, which a backup lacks.
+    kept = {name: value for name, value in stored.items() if name.startswith(_KEEPING)}
+    return TopicPolicies().overlay(checked_from_store(kept, Level.CLUSTER))
+
+
+def _evicted_above(policies: TopicPolicies) -> int:
+    evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
+    return policies.backlog_quota_bytes if evicts else UNLIMITED
+
+
+def _is_lower(limit: int, former: int) -> bool:
+    return limit != UNLIMITED and (former == UNLIMITED or limit < former)
 
 
 async def expiring_queues(

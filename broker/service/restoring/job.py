@@ -11,7 +11,7 @@ from typing import Any, Final
 from broker.features.groups.api import Commit, MirroredOffset
 from broker.service.broker import Broker
 from broker.service.restoring.coordinators import Coordinators
-from broker.service.restoring.expiry import expiring_policies
+from broker.service.restoring.expiry import expiring_policies, stricter_policies
 from broker.service.restoring.partition_copy import CopyContext, Entries, PartitionCopy, Properties
 from broker.service.restoring.plan import Plan, require_missing
 from broker.service.restoring.publication import Publication
@@ -39,6 +39,7 @@ def expiry_notes(plan: Plan, now_ms: int) -> tuple[str, ...]:
         for log in plan.logs
         for policy in expiring_policies(log, plan.policies, plan.summary.moment_ms, now_ms)
     }
+    causes.update(stricter_policies(plan.nodes, plan.request.source, plan.policies))
     return tuple(
         f"Messages can expire at once because of the policy {policy}. To keep them, restore the"
         " topic with --suspend-expiry."
@@ -117,6 +118,11 @@ class Job:
             notes = (earlier_state_note(target.full),)
         if any(copy.was_queue for copy in copies):
             notes += ("It was a queue. Declare the queue and its bindings again, to continue it.",)
+            if not (plan.policies.expiry_suspended or policies.get(EXPIRY_SUSPENDED)):
+                notes += (
+                    "If the queue has a time to live, old messages then expire at once. To keep"
+                    f" them, first set the topic's policy {EXPIRY_SUSPENDED}=true.",
+                )
         self._note(notes=notes)
         self._record = replace(
             self._record, added_policies=policies, adds_schemas=plan.schemas is not None

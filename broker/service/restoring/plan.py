@@ -152,21 +152,25 @@ def _check_name(name: TopicName) -> None:
 async def _find(broker: Broker, request: Request) -> tuple[Summary, Manifest, AnyTopicRecord]:
     runner = broker.parts.backups
     repository = runner.repository()
-    backups = (await repository.list(await runner.series())).backups
-    if request.backup_id:
-        if all(summary.backup_id != request.backup_id for summary in backups):
-            backups = (await repository.list()).backups
-        backups = tuple(summary for summary in backups if summary.backup_id == request.backup_id)
+    remedy = f"name one that `magnetar backup list {repository.objects.location}` shows"
+    listing = await repository.list(await runner.series())
+    wanted = request.backup_id
+    if wanted and all(summary.backup_id != wanted for summary in listing.backups):
+        listing = await repository.list()
+    for problem in listing.unreadable:
+        if not wanted or f"/{wanted}: " in problem:
+            raise InvalidArgument(f"cannot read {problem}; to restore an intact backup, {remedy}")
+    backups = [summary for summary in listing.backups if wanted in ("", summary.backup_id)]
+    if wanted and not backups:
+        raise ResourceNotFound(f"the store has no backup {wanted[:100]}; {remedy}")
     for summary in reversed(backups):
         if summary.level > LEVEL:
             raise NotSupported(f"backup {summary.backup_id} is from a newer release; upgrade first")
         manifest = await repository.read_manifest(summary)
         if (whole := record_in(manifest.nodes, request.source)) is not None:
             return summary, manifest, whole
-    raise ResourceNotFound(
-        f"no backup {request.backup_id[:100] or 'of this cluster'} has {request.source.full}; name"
-        f" one that `magnetar backup list {repository.objects.location}` shows"
-    )
+    lacks = f"backup {wanted} does not have" if wanted else "no backup of this cluster has"
+    raise ResourceNotFound(f"{lacks} {request.source.full}; {remedy}")
 
 
 async def _logs_of(whole: AnyTopicRecord, nodes: Mapping[str, bytes]) -> list[TopicRecord]:

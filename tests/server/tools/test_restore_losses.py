@@ -34,6 +34,8 @@ async def test_expiry_is_announced_and_can_be_suspended_during_or_after_the_rest
     async with serving(tmp_path / "data") as server:
         await send(server.client, "t", b"old")
         await server.client.admin.policies.set({"message_ttl_ms": 1}, topic="t")
+        for scope in ({"topic": "t"}, {"namespace": "public/default"}):
+            await server.client.admin.policies.set({"expiry_suspended": False}, **scope)
         await back_up(server.client)
     said = succeed("restore", tmp_path / "store", "--data", tmp_path / "after")
     assert "the policy message_ttl_ms: public/default/t." in said

@@ -18,6 +18,7 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
+from magnetar.runtime.clock import SystemClock
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
 from metadata.ledgers import LedgerRepository
@@ -387,3 +388,61 @@ async def test_a_restore_over_rest_names_what_expires_or_suspends_that(site):
         (subscription,) = (await site.loaded(name)).subscriptions()
         await subscription.backlog_expiry.run_now()
         assert subscription.backlog_messages == left
+
+
+@pytest.mark.parametrize(
+    ("former", "present"),
+    [
+        ({"retention_minutes": -1}, {}),
+        ({"compaction_threshold_bytes": 1 << 20}, {}),
+        ({}, {"retention_bytes": 1}),
+        ({}, {"backlog_quota_bytes": 1, "backlog_quota_policy": "evict_oldest"}),
+    ],
+)
+async def test_a_restore_says_that_another_namespace_keeps_less(site, former, present):
+    client = site.client
+    for namespace, policies in (("public/former", former), ("public/present", present)):
+        await client.admin.namespaces.create(namespace)
+        if policies:
+            await client.admin.policies.set(policies, namespace=namespace)
+    await send(client, "public/former/t", b"old", partition_key="a")
+    await back_up(client)
+    assert not (await restored(client, "public/former/t", new_topic="public/former/copy")).notes
+    (note,) = (await restored(client, "public/former/t", new_topic="public/present/t")).notes
+    assert next(iter(former | present)) in note
+
+
+async def test_an_unreadable_backup_is_not_passed_over(site):
+    await send(site.client, "t", b"old")
+    older = await back_up(site.client)
+    newer = await back_up(site.client)
+    (key,) = (key for key in site.objects.objects if key.endswith(f"summaries/{newer}"))
+    site.objects.objects[key] = b"damaged"
+    for backup_id in ("", newer):
+        with pytest.raises(InvalidArgument, match=f"cannot read .*{newer}"):
+            await site.client.admin.backups.restore_topic("t", new_topic="u", backup_id=backup_id)
+    await restored(site.client, "t", new_topic="u", backup_id=older)
+
+
+async def test_the_hour_of_skipped_messages_starts_again(site, monkeypatch):
+    client = site.client
+    await send(client, "t", b"unread")
+    await client.admin.subscriptions.create("t", "s")
+    await back_up(client)
+    wall_ms = SystemClock.wall_ms
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda clock: wall_ms(clock) + 7_200_000)
+    await restored(client, "t", new_topic="copy")
+    await (await site.loaded("copy")).maintain()
+    await client.admin.subscriptions.seek("copy", "s", InitialPosition.Earliest)
+    assert await backlog(client, "copy") == [b"unread"]
+
+
+async def test_a_restore_says_that_a_queues_time_to_live_will_apply(site):
+    admin = site.client.admin
+    await admin.queues.create("q")
+    await send(site.client, "q", b"old")
+    await back_up(site.client)
+    assert "time to live" in (await restored(site.client, "q", new_topic="copy")).notes[-1]
+    await admin.policies.set({"expiry_suspended": True}, topic="copy")
+    await admin.queues.create("copy", arguments={"x-message-ttl": 1})
+    assert (await admin.queues.get("copy")).messages == 1
