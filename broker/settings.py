@@ -699,10 +699,7 @@ class BrokerLimits:
         " that budget.",
     )
     read_ahead_bytes: int = setting(
-        2 * MIB,
-        64 * KIB,
-        64 * MIB,
-        "Maximum bytes that a subscription reads ahead of its consumers.",
+        MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
     )
     read_ahead_entries: int = setting(
         1_000,
