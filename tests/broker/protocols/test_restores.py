@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
+from broker.settings import BrokerLimits
 from magnetar import Client
 from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -16,7 +17,10 @@ BROKER = BROKERS[0]
 
 @pytest.fixture
 async def cluster(tmp_path):
-    async with EmbeddedCluster(tmp_path, Options(mqtt_port=0, rocketmq_port=0)) as running:
+    # Maintenance would change, at a random time, which ledgers the restored metadata need.
+    limits = BrokerLimits(maintenance_interval_s=3_600)
+    options = Options(limits=limits, mqtt_port=0, rocketmq_port=0)
+    async with EmbeddedCluster(tmp_path, options) as running:
         await running._stop(BROKERS[1])
         yield running
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, patch
+
 import pytest
 
 from magnetar import ConsumerType, InitialPosition
@@ -303,5 +305,7 @@ async def test_the_dirty_share_starts_a_compaction_once_a_ledger_would_close(clu
     assert [await count_after(4), await count_after(1)] == [9, 8]
     await publish(cluster, "key1=2")
     assert await count_after(5) == 9  # a ninth is dirty
-    await publish(cluster, *(f"key2={number}" for number in range(20)))
+    # A periodic run in between would leave a rest that is too small for the next compaction.
+    with patch.object(type(owned(cluster).compactor), "maintain", AsyncMock()):
+        await publish(cluster, *(f"key2={number}" for number in range(20)))
     assert await count_after(0) == 8
