@@ -192,7 +192,7 @@ async def test_a_new_subscription_warns_how_many_messages_it_skips(partitions, c
             await here.client.start_listeners()
             await here.client.stop_listeners()
 
-    (warning,) = [text for text in caplog.messages if "skips" in text]
+    (warning,) = [text for text in caplog.messages if "new subscription skips" in text]
     assert warning.startswith("t (late): the new subscription skips the topic's 3 stored")
 
 

@@ -15,6 +15,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.filters import checked_filter
 from magnetar.cli.messaging.peeking import peeked
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.parsing.places import message_id
 from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, indented, iso_time, line, table
@@ -125,6 +126,7 @@ def peek(
 @app.command()
 @with_json_switch
 def redrive(
+    context: typer.Context,
     topic: Topic,
     to: Annotated[
         str,
@@ -158,11 +160,11 @@ def redrive(
 ) -> None:
     """Move dead letters back to their original topics.
 
-    Each dead letter is moved only once. The exit status is 1 if any could not be moved.
+    Each dead letter is moved only once. The exit status is 1 if a target topic refuses any.
     """
     with connected(url) as client:
         others = _other_dead_letter_topics(client, topic, subscription)
-        if others and subscription == REDRIVE:
+        if others and source_of(context, "subscription") == "DEFAULT":
             raise InvalidArgument(
                 f"{topic} is not a dead-letter topic, and nothing was changed; its dead letters are"
                 f" in {', '.join(others)}. To move its own messages, name a subscription with -s"

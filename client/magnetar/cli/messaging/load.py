@@ -244,7 +244,7 @@ async def _run(
     seconds: float,
     publish: bool,
     consume: bool,
-    subscription: str,
+    subscription: str = "",
 ) -> dict[str, object]:
     async with Client(url) as client:
         if publish and consume:

@@ -48,6 +48,9 @@ async def test_the_commands_name_the_dead_letter_topics_of_a_source_topic(sdk, u
         assert "orders-billing-dead" in f"{result.output}{result.exception}"
     assert await names(sdk) == ["billing"]
 
+    result = await asyncio.to_thread(CliRunner().invoke, app, [*arguments, "-s", "redrive"])
+    assert (result.exit_code, "1 moved" in result.stderr) == (0, True)
+
 
 @pytest.mark.parametrize("subscription", ["", "measured"])
 async def test_an_interrupted_measurement_leaves_nothing(sdk, subscription):
