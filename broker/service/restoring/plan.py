@@ -13,6 +13,7 @@ from ledger.backup.copier import ledgers_of
 from ledger.backup.manifest import BackedUpLedger, Manifest, Summary
 from ledger.backup.mirror import with_pages
 from ledger.backup.restore_checks import require_space
+from ledger.backup.restore_reader import DAMAGE
 from ledger.quorum import Quorums
 from magnetar.errors import (
     InvalidArgument,
@@ -166,7 +167,12 @@ async def _find(broker: Broker, request: Request) -> tuple[Summary, Manifest, An
     for summary in reversed(backups):
         if summary.level > LEVEL:
             raise NotSupported(f"backup {summary.backup_id} is from a newer release; upgrade first")
-        manifest = await repository.read_manifest(summary)
+        try:
+            manifest = await repository.read_manifest(summary)
+        except DAMAGE as error:
+            raise InvalidArgument(
+                f"backup {summary.backup_id} is damaged: {error}; name another backup"
+            ) from error
         if (whole := record_in(manifest.nodes, request.source)) is not None:
             return summary, manifest, whole
     lacks = f"backup {wanted} does not have" if wanted else "no backup of this cluster has"

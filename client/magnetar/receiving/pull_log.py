@@ -344,12 +344,12 @@ class PullLog:
     async def leave(self) -> None:
         """Release this consumer's leases, so that their messages are redelivered.
 
-        Errors for a deleted subscription or a revoked permission are ignored.
+        Errors for a deleted subscription, a revoked permission or an exclusive queue are ignored.
         """
         if self._pulled:
             try:
                 await self.settle(Settlement(close=True))
-            except (SubscriptionNotFound, Unauthorized):
+            except (SubscriptionNotFound, Unauthorized, ConsumerBusy):
                 return
 
 

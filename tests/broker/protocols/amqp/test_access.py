@@ -12,6 +12,7 @@ from pika.exceptions import ChannelClosedByBroker
 
 from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.protocols.amqp.methods import Method
+from magnetar.errors import ConsumerBusy
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
 from tests.broker.peers.sites import eventually
@@ -261,3 +262,12 @@ async def test_a_client_certificate_logs_in_over_tls(made, tmp_path):
         assert await asyncio.to_thread(round_trip, node.amqp_address, "root") == b"a"
         with pytest.raises(ChannelClosedByBroker, match="403"):
             await asyncio.to_thread(round_trip, node.amqp_address, "other")
+
+
+async def test_a_puller_that_an_exclusive_queue_has_refused_closes_without_an_error(nodes):
+    async with client(nodes[0], "boss") as boss, as_role(nodes[0], "worker") as worker:
+        await worker.declare("private", exclusive=True)
+        topic = (await boss.admin.queues.get("private", namespace="shop/sales")).queue.topic
+        async with boss.create_puller(topic, "queue") as puller:
+            with pytest.raises(ConsumerBusy):
+                await puller.pull()

@@ -446,3 +446,13 @@ async def test_a_restore_says_that_a_queues_time_to_live_will_apply(site):
     await admin.policies.set({"expiry_suspended": True}, topic="copy")
     await admin.queues.create("copy", arguments={"x-message-ttl": 1})
     assert (await admin.queues.get("copy")).messages == 1
+
+
+async def test_a_damaged_manifest_is_named(site):
+    await send(site.client, "t", b"a")
+    await back_up(site.client)
+    (key,) = [key for key in site.objects.objects if "/manifests/" in key]
+    site.objects.objects[key] = b"x"
+
+    with pytest.raises(InvalidArgument, match="name another backup"):
+        await restored(site.client, "t", new_topic="copy")
