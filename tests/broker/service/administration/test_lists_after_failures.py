@@ -116,8 +116,10 @@ async def test_after_a_restore_the_lists_have_what_loading_finds(cluster, is_unl
         assert not broker.registry.get("persistent://public/default/mqtt")
         for one in await broker.stored_states.unloaded():
             await broker.existing_topic(one.name)
-        assert before == await complete_lists(client.admin)
-        assert all("a" in names for names in before[:3]) and before[3]
+        assert before[:3] == (await complete_lists(client.admin))[:3]
+        assert all("a" in names for names in before[:3])
+        # A coordinator aborts the transactions from before the restore when it loads.
+        await eventually(partial(lists, client.admin), (*before[:3], 0, []))
 
 
 @pytest.fixture(params=["loading", "closing"])

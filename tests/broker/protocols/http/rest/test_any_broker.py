@@ -17,8 +17,8 @@ from tests.memory_objects import MemoryObjects
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 ABSENT = ("group", "clientId", "mqttTopic", "subject", "connection")
 """What only the clients of other protocols create."""
-NEED_MORE = ("/access/permissions", "/access/explanation", "/diff", "/retained")
-"""These need a query, a second version or an MQTT client."""
+NEED_MORE = ("/access/permissions", "/access/explanation", "/diff", "/retained", "/backups/restore")
+"""These need a query, a second version, an MQTT client or a restored topic."""
 QUESTIONS = [
     route.path
     for routes in ROUTES.values()
