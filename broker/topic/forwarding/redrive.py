@@ -4,7 +4,8 @@ Each message is published exactly once, and then acknowledged in a subscription 
 topic. That subscription stores the progress, so an interrupted redrive continues where it stopped
 when it is started again. If the request has a filter, only matching messages are moved.
 
-A subscription keeps all later messages, so a missing one is created only if a message will move.
+A subscription keeps all later messages, so a missing one is created only if the topic has a dead
+letter, or if another message will move.
 """
 
 from __future__ import annotations
@@ -107,6 +108,13 @@ async def _permit_all(_: TopicName) -> None:
     """Permit every target."""
 
 
+def _has_dead_letter(entry: StoredEntry) -> bool:
+    with suppress(InvalidFrame, NotSupported):
+        view = view_of(entry)
+        return any(DeadLetter.of(view.properties(index)) for index in indexes_of(entry.present))
+    return False
+
+
 class Redrive:
     """Moves the messages of a dead-letter topic back to their original topics.
 
@@ -163,7 +171,7 @@ class Redrive:
                 " another topic"
             )
         if self._host.subscription_named(request.subscription) is None:
-            if not await self._has_message_to_move():
+            if not await self._needs_subscription():
                 self.progress.done = True
                 return self.progress
             self.progress = RedriveProgress()
@@ -212,9 +220,9 @@ class Redrive:
                 yield entry
             after = entries[-1].position
 
-    async def _has_message_to_move(self) -> bool:
+    async def _needs_subscription(self) -> bool:
         async for entry in self._entries(0):
-            if await self._choose(entry, entry.present):
+            if await self._choose(entry, entry.present) or _has_dead_letter(entry):
                 return True
             self._report_progress()
         return False
