@@ -7,6 +7,7 @@ left, and then counts what a real load reads.
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 
@@ -153,7 +154,7 @@ async def test_ten_times_the_history_is_not_more_to_replay(kind, monkeypatch, en
 async def test_ten_times_the_cancelled_delayed_messages_are_not_more_to_replay(entries_read):
     async with (
         machine() as made,
-        made.broker("b1", limits=LIMITS) as node,
+        made.broker("b1", limits=replace(LIMITS, maintenance_interval_s=3_600)) as node,
         Client(f"magnetar://{node.address}") as client,
     ):
 

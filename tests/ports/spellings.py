@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
-from metadata.brokers import AMQP
+from metadata.brokers import AMQP, KAFKA
 from tests.ports.case import BOTH, GROUP, OTHER_TOPIC, TOPIC, USER, Case, denied, refusal_of
 from tests.ports.rules import rule
 
@@ -117,5 +117,7 @@ def clusters_namesake(case: Case) -> None:
     case.admin.users.create(login.user, "another password", tenant="")
     case.grant(*BOTH, role=login.name)
     case.admin.permissions.revoke(login.user, namespace=case.namespace)
-    case.soon_allowed(partial(case.publishes, login=login))
+    # SCRAM can try only one user, so the tenant's gives its whole name after the namespace.
+    own_login = login._replace(user=login.name) if case.port == KAFKA else login
+    case.soon_allowed(partial(case.publishes, login=own_login))
     assert refusal_of(partial(case.publishes, login=login._replace(password="another password")))

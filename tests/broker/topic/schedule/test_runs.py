@@ -38,6 +38,12 @@ Result = TypeVar("Result")
 SMALL = BrokerLimits(schedule_memory_bytes=30_000)
 
 
+@pytest.fixture(autouse=True)
+def no_speculative_reads(monkeypatch):
+    """On a busy machine, another bookie would answer a read that a test holds back."""
+    monkeypatch.setattr("ledger.reader.RangeRead.can_speculate", lambda *_, **__: False)
+
+
 async def fill(node: Node, count: int, step_ms: int = 1_000) -> list[SchedulePlace]:
     """`count` messages named after their order of delivery, in batches of 20 in another order,
     due from an hour ahead on."""
