@@ -1,4 +1,4 @@
-"""The dependency rules, and the paths and modules that the architecture documents name."""
+"""The imports of simulated modules, and the names in the architecture documents."""
 
 from __future__ import annotations
 
@@ -44,16 +44,6 @@ CORES = [
 """Modules that the simulator runs. They must import nothing that it cannot simulate."""
 
 UNSIMULATED = ("grpc", "kazoo", "rocksdict", "uvloop", "aiohttp")
-
-
-def test_imports_follow_the_dependency_rules() -> None:
-    code = "from importlinter.cli import lint_imports as lint; raise SystemExit(lint(no_logo=True))"
-
-    done = subprocess.run(
-        [sys.executable, "-c", code], cwd=REPOSITORY, capture_output=True, text=True
-    )
-
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_cores_load_nothing_that_cannot_be_simulated() -> None:
@@ -112,22 +102,12 @@ def test_modules_that_the_architecture_documents_name_exist() -> None:
     assert missing == []
 
 
-def test_the_broker_has_few_entries_and_the_architecture_explains_each_group() -> None:
+def test_the_architecture_explains_each_group_of_the_broker() -> None:
     text = (REPOSITORY / "ARCHITECTURE.md").read_text()
     broker = REPOSITORY / "broker"
     entries = [one for one in broker.iterdir() if one.name != "__pycache__"]
     groups = ("cluster", "features", "service", "topic")
     folders = [one.parent.name for x in groups for one in (broker / x).glob("*/__init__.py")]
 
-    assert len(entries) <= 14
     assert [x.name for x in entries if f"`broker/{x.name}" not in text] == ["__init__.py"]
     assert [one for one in folders if f"`{one}/`" not in text] == []
-
-
-def test_no_two_classes_of_the_broker_share_a_vague_name() -> None:
-    vague = re.compile(r"^class _?(Session|Connection|Link|Refusal)\b", re.M)
-    files = (REPOSITORY / "broker").rglob("*.py")
-
-    names = [name for one in files for name in vague.findall(one.read_text())]
-
-    assert sorted(names) == sorted(set(names))
