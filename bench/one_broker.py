@@ -12,9 +12,9 @@ from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.open import open_store
 from metadata.store import MetadataStore, child_names
+from serverlib.runtime.tcp import TcpNetwork
 
 
 @contextmanager

@@ -28,9 +28,9 @@ from bench.limited.results import RESULTS, about, progress, store
 from bench.percentiles import Figures, medians
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.open import open_store
+from serverlib.runtime.tcp import TcpNetwork
 
 WARM_UP_S: Final = 3
 SAMPLE_S: Final = 5

@@ -13,8 +13,8 @@ from bench.scheduled_rows import child, finished
 from demo.cluster import ProcessCluster
 from magnetar import Client, InitialPosition
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.open import open_store
+from serverlib.runtime.tcp import TcpNetwork
 from tests.features.raw_log import raw_log
 
 COUNT: Final = 10_000_000

@@ -51,8 +51,6 @@ from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network, announced
-from magnetar.runtime.object_store import ObjectStore
-from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.backups import unfinished_restore
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.brokers import AMQP, GRPC, GRPC_TLS, HTTP, KAFKA, MQTT, PULSAR, ROCKETMQ, listener_key
@@ -60,6 +58,8 @@ from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.pausable import PausableStore
 from metadata.store import MetadataStore
+from serverlib.runtime.object_store import ObjectStore
+from serverlib.runtime.tls import Tls, TlsSettings
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 

@@ -51,11 +51,11 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
+from serverlib.runtime.cycles import free_when_unused
 
 SAMPLED_LEDGERS: Final = 2
 """A new owner fits its first stripes to the entries of this many ledgers."""

@@ -28,11 +28,11 @@ from ledger.offloaded_ledgers import Offloading
 from ledger.topic_record import OwnedTopic
 from magnetar.errors import EntryUnknown, LedgerFenced, MetadataError, NotSupported, RecoveryAborted
 from magnetar.ids import LedgerId
-from magnetar.runtime.object_store import ObjectStoreError, SizedParts
 from metadata.ledgers import RESTORED_PROPERTIES
 from metadata.offloads import ObjectStoreRepository
 from metadata.restorations import Restorations
 from metadata.topics import LedgerInfo, TopicRecord
+from serverlib.runtime.object_store import ObjectStoreError, SizedParts
 
 ABSENT_FOR_S: Final = 60.0
 """How long a search without a result stands. The search for a hole's end tries every entry."""

@@ -15,9 +15,9 @@ from ledger.offload.store import OffloadStore
 from ledger.offload.transfer import entries_of
 from ledger.topic_record import OwnedTopic
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.object_store import ObjectNotFound
 from metadata.offloads import Offload
 from metadata.topics import LedgerInfo, TopicRecord
+from serverlib.runtime.object_store import ObjectNotFound
 
 
 @dataclass(frozen=True, slots=True)

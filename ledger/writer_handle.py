@@ -38,10 +38,10 @@ from magnetar.concurrency.shielded import shield
 from magnetar.errors import AlreadyClosed, EntryUnknown, LedgerError, LedgerNotFound, SessionExpired
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from metadata.bookies import BookieDirectory
 from metadata.ledgers import LedgerMetadata
+from serverlib.runtime.cycles import free_when_unused
 
 OnAdded = Callable[[EntryId | LedgerError], None]
 """The callback of an add. Callbacks run once each, in the order of the adds.

@@ -15,8 +15,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from magnetar.runtime.file_disk import write_durably
 from magnetar.runtime.file_sync import sync_file, sync_folder
+from serverlib.runtime.file_disk import write_durably
 
 FOLDER_NAME: Final = "identity"
 _CURRENT: Final = "current"

@@ -1,6 +1,6 @@
 """Collects a server's cyclic garbage without long pauses.
 
-Closed topics and connections need no collection (`magnetar.runtime.cycles`), but libraries and
+Closed topics and connections need no collection (`serverlib.runtime.cycles`), but libraries and
 error paths leave cycles too. Python's full collection stops all threads, in a large heap for longer
 than a metadata session lasts. A server therefore lets Python collect only young objects, and looks
 at the old ones when the heap has grown by half.

@@ -13,11 +13,11 @@ from urllib.parse import unquote, urlsplit
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_folder
-from magnetar.runtime.folder_store import FolderStore
-from magnetar.runtime.object_store import ObjectStore
-from magnetar.runtime.s3_keys import key_source
-from magnetar.runtime.s3_store import Bucket, S3Store
 from magnetar.runtime.small_files import text_of
+from serverlib.runtime.folder_store import FolderStore
+from serverlib.runtime.object_store import ObjectStore
+from serverlib.runtime.s3_keys import key_source
+from serverlib.runtime.s3_store import Bucket, S3Store
 
 _DETAILS: Final = ("endpoint", "region", "credentials", "trust_certs")
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")

@@ -37,12 +37,7 @@ from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.runtime.file_disk import FileDisk, write_durably
-from magnetar.runtime.folder_store import FolderStore
 from magnetar.runtime.network import Address, Network
-from magnetar.runtime.ports import cannot_listen, open_sockets
-from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls
 from magnetar.setting import Number, with_settings
 from metadata.bookies import BookieRepository
 from metadata.cluster import initialize_cluster
@@ -63,6 +58,11 @@ from server.process import end_process
 from server.security import Security
 from server.waiting import session_when_available
 from serverlib.http_server import UNGUARDED, PortGuard
+from serverlib.runtime.file_disk import FileDisk, write_durably
+from serverlib.runtime.folder_store import FolderStore
+from serverlib.runtime.ports import cannot_listen, open_sockets
+from serverlib.runtime.tcp import TcpNetwork
+from serverlib.runtime.tls import Tls
 from serverlib.setting_aliases import BOOKIE_IN_STANDALONE
 from tenants.policies import TopicPolicies
 

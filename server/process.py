@@ -18,9 +18,9 @@ import uvloop
 
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.allocator import keep_freed_memory
-from magnetar.runtime.cycles import breaking_cycles
 from server.garbage_collection import GarbageCollector
 from serverlib.loop_turns import PROCESS_TURNS
+from serverlib.runtime.cycles import breaking_cycles
 
 SWITCH_INTERVAL_S: Final = 0.0002
 """The longest time that a thread may hold the GIL while another thread waits.

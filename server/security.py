@@ -19,14 +19,14 @@ from magnetar.ids import BrokerId
 from magnetar.links.trust import TRUST_VARIABLE
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls, TlsSettings, client_context
 from metadata.cluster import CLUSTER_KEY_BYTES, ClusterKeys
 from metadata.credentials import ZooKeeperLogins, read_logins
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
 from metadata.open import open_store
 from metadata.store import MetadataStore
 from serverlib.http_server import PortGuard
+from serverlib.runtime.tcp import TcpNetwork
+from serverlib.runtime.tls import Tls, TlsSettings, client_context
 
 _log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ from aiohttp import web
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tls import Tls
 from metadata.store import MetadataStore
 from serverlib.http_server import open_admin_port
+from serverlib.runtime.tls import Tls
 
 RETRY_S: Final = 0.5
 

@@ -1,7 +1,8 @@
-"""The HTTP server, metrics and utilities that server processes share.
+"""The library that brokers and bookies share. Their main functions are in `server`.
 
 Modules, in reading order:
 
+- `runtime`: real sockets, TLS, disks and object stores
 - `http_server`: opens the HTTP port for operators, with or without TLS
 - `origin_check`: refuses browser requests that come from other web sites
 - `operator_pages`: the index page and `/metrics`

@@ -11,12 +11,12 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from magnetar.identity import MAX_TOKEN_CHARACTERS
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
-from magnetar.runtime.tls import Tls
-from magnetar.runtime.tls_server import TlsServer
 from serverlib.origin_check import Handler, refuse_other_sites
+from serverlib.runtime.log_throttle import LogThrottle
+from serverlib.runtime.ports import EVERY_INTERFACE, cannot_listen, open_every_interface
+from serverlib.runtime.tls import Tls
+from serverlib.runtime.tls_server import TlsServer
 
 HEALTH_CHECKS: Final = ("/healthz", "/readyz")
 """The health check paths, which are served over plain HTTP even if the port uses TLS.

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from magnetar.enums import TlsMode
-from magnetar.runtime.tls import TlsSettings
+from serverlib.runtime.tls import TlsSettings
 
 
 class Authority:

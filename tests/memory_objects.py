@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
+from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
 
 
 class MemoryObjects:

@@ -11,8 +11,8 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from magnetar.runtime.s3_keys import S3Keys
-from magnetar.runtime.s3_store import Bucket, S3Store
+from serverlib.runtime.s3_keys import S3Keys
+from serverlib.runtime.s3_store import Bucket, S3Store
 
 KEYS = S3Keys("test-key-id", "test-secret")
 _names = (f"bucket-{number}" for number in itertools.count())

@@ -22,8 +22,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from magnetar.runtime.tls import TlsSettings
 from metadata.credentials import Logins
+from serverlib.runtime.tls import TlsSettings
 from tests.programs import skip_for
 
 DOWNLOADED = Path(__file__).resolve().parents[1] / ".cache/zookeeper"

@@ -21,10 +21,10 @@ from broker.api.requests import ConnectionReplaced, Login, Principal, TooManyCon
 from broker.settings import BrokerSettings
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
 from metadata.brokers import AMQP, GRPC, KAFKA, MQTT, PULSAR, ROCKETMQ
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 
 PROTOCOLS: Final = (GRPC, PULSAR, KAFKA, AMQP, MQTT, ROCKETMQ)
 ONE_NAMESPACE: Final = frozenset({KAFKA, AMQP, MQTT})

@@ -18,8 +18,8 @@ from magnetar.links.connection import Connections, ConnectionSettings
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.tls import TlsSettings
 from metadata.peers import Peer
+from serverlib.runtime.tls import TlsSettings
 from tenants.clusters import peer_of
 
 CALL_S: Final = 5.0

@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 
-from magnetar.runtime.tls import Tls
+from serverlib.runtime.tls import Tls
 
 
 def server_credentials(tls: Tls) -> grpc.ServerCredentials:

@@ -13,9 +13,9 @@ from broker.service.broker import Broker
 from broker.topic.memory.share import Account
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
-from magnetar.runtime.tls import Tls
-from magnetar.runtime.tls_server import TlsServer
+from serverlib.runtime.ports import BACKLOG, Sockets, cannot_listen, open_sockets
+from serverlib.runtime.tls import Tls
+from serverlib.runtime.tls_server import TlsServer
 
 CLOSE_POLL_S = 0.01
 ACCEPT_PAUSE_S = 0.001

@@ -23,9 +23,9 @@ from ledger.driver import LedgerStore
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
-from magnetar.runtime.object_store import ObjectStore
 from metadata.brokers import BrokerRegistration
 from metadata.pausable import PausableStore
+from serverlib.runtime.object_store import ObjectStore
 from tenants.resolver import PolicyResolver
 
 

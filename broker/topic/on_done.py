@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from magnetar.errors import MagnetarError
-from magnetar.runtime.cycles import free_when_unused
+from serverlib.runtime.cycles import free_when_unused
 
 OnDone = Callable[[MagnetarError | None], None]
 """A callback that is called once, with None on success or with the error on failure."""

@@ -94,12 +94,12 @@ from magnetar.errors import (
     TopicMoved,
     TopicNotFound,
 )
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from magnetar.unread import NO_UNREAD
 from metadata.brokers import BrokerRegistration
 from metadata.subscriptions import SubscriptionSettings
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)

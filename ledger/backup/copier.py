@@ -26,9 +26,9 @@ from magnetar.errors import (
     NotSupported,
 )
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.ledgers import LedgerState
 from metadata.topics import LedgerInfo, TopicRecord
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 
 MAX_SEGMENTS: Final = 32
 """A ledger that grew between so many backups is copied whole again."""

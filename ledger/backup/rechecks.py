@@ -16,7 +16,7 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
 
 READ_ATTEMPTS: Final = 3
 

@@ -35,7 +35,7 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.object_store import (
+from serverlib.runtime.object_store import (
     ObjectInfo,
     ObjectNotFound,
     ObjectStore,

@@ -34,7 +34,6 @@ from magnetar.errors import (
     ResourceInUse,
 )
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.object_store import ObjectNotFound
 from metadata import paths
 from metadata.backups import unfinished_restore
 from metadata.brokers import BrokerRepository
@@ -46,6 +45,7 @@ from metadata.records import encode_record
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
+from serverlib.runtime.object_store import ObjectNotFound
 
 LEDGERS_AT_ONCE: Final = 16
 

@@ -14,7 +14,7 @@ from ledger.offload.layout import BlockInfo, ObjectDamaged
 from ledger.offload.transfer import LedgerObject
 from magnetar.errors import LedgerError, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.runtime.object_store import ObjectNotFound
+from serverlib.runtime.object_store import ObjectNotFound
 
 DAMAGE: Final = (ObjectDamaged, ObjectNotFound)
 """The errors with which a read of a damaged backup ends."""

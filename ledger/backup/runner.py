@@ -38,7 +38,6 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.runtime.object_store import ObjectStore, ObjectStoreError
 from metadata.backups import BackupProgress, Backups, BackupsRecord, BackupState
 from metadata.brokers import BrokerDirectory
 from metadata.cluster import read_cluster
@@ -46,6 +45,7 @@ from metadata.levels import BACKUPS, LEVEL
 from metadata.original import OriginalRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
+from serverlib.runtime.object_store import ObjectStore, ObjectStoreError
 
 PROGRESS_INTERVAL_S: Final = 0.5
 DEFERRED_INTERVAL_S: Final = 15.0

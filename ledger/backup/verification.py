@@ -14,8 +14,8 @@ from ledger.offload.layout import ObjectDamaged
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidFrame, NotSupported, ResourceNotFound
 from magnetar.ids import LedgerId
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
 from metadata.levels import LEVEL
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError, StoreThrottled
 
 AT_ONCE: Final = 8
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from ledger.offload.layout import ObjectDamaged
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 
 MAX_FAILED_LEDGERS: Final = 1_000
 RECENT_S: Final = 120.0

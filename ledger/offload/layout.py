@@ -24,8 +24,8 @@ from typing import Final
 from crc32c import crc32c
 
 from magnetar.ids import EntryId, LedgerId
-from magnetar.runtime.object_store import ObjectStoreError
 from metadata.offloads import EntrySummary
+from serverlib.runtime.object_store import ObjectStoreError
 
 VERSION: Final = 1
 MAGIC: Final = b"MGLO"

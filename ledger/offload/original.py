@@ -16,10 +16,10 @@ from ledger.offload.layout import ObjectDamaged
 from ledger.offload.store import OffloadStore, Upload
 from magnetar.concurrency.together import for_each
 from magnetar.ids import LedgerId
-from magnetar.runtime.object_store import ObjectNotFound
 from metadata.cluster import read_cluster
 from metadata.original import WHOLE, OriginalRepository
 from metadata.store import MetadataStore
+from serverlib.runtime.object_store import ObjectNotFound
 
 AT_ONCE: Final = 16
 

@@ -16,9 +16,9 @@ from ledger.offload.transfer import TAIL_BYTES, LedgerObject
 from ledger.offload.waiting import StoreUnavailable, loaded
 from magnetar.errors import EntryNotFound, LedgerNotFound, MetadataError
 from magnetar.ids import EntryId
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.offloads import EntrySummary, Offload
 from metadata.topics import LedgerInfo
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 
 INDEX_BYTES_PER_BLOCK: Final = 400
 """The memory that a decoded index needs for each block."""

@@ -26,18 +26,18 @@ from ledger.repair.throttle import Throttle
 from magnetar.errors import AlreadyExists
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.object_store import (
+from metadata.cluster import read_cluster
+from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
+from metadata.restorations import Restorations
+from metadata.store import MetadataStore
+from metadata.topics import NO_LEDGER_ID
+from serverlib.runtime.object_store import (
     ObjectInfo,
     ObjectNotFound,
     ObjectStore,
     ObjectStoreError,
     put_bytes,
 )
-from metadata.cluster import read_cluster
-from metadata.offloads import ObjectStoreRecord, ObjectStoreRepository
-from metadata.restorations import Restorations
-from metadata.store import MetadataStore
-from metadata.topics import NO_LEDGER_ID
 
 MAX_MISSING: Final = 10_000
 """The number of missing objects that are remembered. Others are reported as unavailable."""

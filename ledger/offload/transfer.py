@@ -19,7 +19,7 @@ from ledger.offload.layout import (
     tail_bytes,
 )
 from magnetar.ids import EntryId
-from magnetar.runtime.object_store import (
+from serverlib.runtime.object_store import (
     PARTS_IN_FLIGHT,
     ObjectStore,
     ObjectStoreError,

@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any
 
-from magnetar.runtime.tls import explain
+from serverlib.runtime.tls import explain
 
 
 class KazooTls:

@@ -14,13 +14,13 @@ from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.store import MetadataStore
 from server.object_stores import ObjectStores
 from server.security import Security
+from serverlib.runtime.tcp import TcpNetwork
+from serverlib.runtime.tls import Tls
 
 Cluster = RepairParts
 _LIMITS: Final = RepairLimits(rate_bytes=128 << 20, check_interval_s=2.0)

@@ -24,7 +24,6 @@ from magnetar.errors import (
     NotFound,
 )
 from magnetar.ids import LedgerId
-from magnetar.runtime.object_store import ObjectStoreError
 from metadata.backups import DeferredLedgers
 from metadata.batching import in_batches
 from metadata.spilled_ledgers import SpilledLedgers
@@ -33,6 +32,7 @@ from metadata.topic_restores import TopicRestoreRepository
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, all_topics
 from server.tools.objects import NO_STORE, ObjectCheck
 from server.tools.orphans import Orphans
+from serverlib.runtime.object_store import ObjectStoreError
 
 _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a damaged copy of"}
 

@@ -13,7 +13,7 @@ from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
 from ledger.entry_group import table_bytes
 from magnetar.errors import InvalidArgument
 from magnetar.ids import LedgerId
-from magnetar.runtime.file_disk import FileDisk
+from serverlib.runtime.file_disk import FileDisk
 
 
 @dataclass(slots=True)

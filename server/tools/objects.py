@@ -11,10 +11,10 @@ from ledger.offload.reader import check_matches
 from ledger.offload.store import OffloadStore, Upload
 from ledger.offload.survey import survey
 from magnetar.errors import InvalidArgument, NotFound
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata.offloads import ObjectStoreRepository
 from metadata.store import MetadataStore
 from metadata.topics import LedgerInfo, TopicRepository
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 
 NO_STORE: Final = "give this command the brokers' --object-store"
 _AT_ONCE: Final = 8

@@ -32,7 +32,6 @@ from ledger.backup.restore_reader import BackupReader, Retries
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.folder_store import FolderStore
 from magnetar.topic import TopicName
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
@@ -46,6 +45,7 @@ from server.process import end_process
 from server.tools.connection import Cluster, connected, connected_to, objects_of
 from server.tools.restore_plan import RestorePlan, Target, listed
 from server.tools.stored_backups import chosen_backup, repository_of
+from serverlib.runtime.folder_store import FolderStore
 from tenants.policies import MAX_COPIES
 
 FIRST_RETRY_S: Final = 3.0

@@ -12,9 +12,9 @@ from ledger.wire import AddRequest, ReadRequest, Status
 from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieRepository
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
+from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LIMITS, ONCE_IS_ENOUGH
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex

@@ -20,9 +20,9 @@ from bookie.node import BookieNode
 from ledger.wire import AddReply, ReadReply, ReadRequest, Status, encode_add, encode_read
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.file_disk import FileDisk
 from metadata.cluster import initialize_cluster
 from metadata.ledgers import LedgerRepository
+from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.place import SETTINGS, Place
 from tests.bookie.test_server import BOOKIE, Client, connect

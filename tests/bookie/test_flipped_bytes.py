@@ -14,13 +14,13 @@ from ledger.wire import NEGATIVES, ReadRequest, Status
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.restorations import Restorations
 from server.parts import Bookie, _running_bookie
+from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import request
 
 ENTRIES = 20

@@ -23,7 +23,7 @@ from ledger.wire import Status, StripeFilter
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import OutOfResources
-from magnetar.runtime.file_disk import FileDisk
+from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LIMITS, Harness, request
 from tests.ledger.cluster import until
 from tests.sim.memory_index import MemoryIndex

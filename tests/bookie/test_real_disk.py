@@ -20,7 +20,7 @@ from ledger.wire import AddRequest, ReadRequest, Status
 from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.file_disk import FileDisk
+from serverlib.runtime.file_disk import FileDisk
 from tests.sim.memory_index import MemoryIndex
 
 ROOT = Path(__file__).parents[2]

@@ -34,8 +34,8 @@ from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.ids import BookieId, EntryId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.cluster import ClusterKeys
+from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LEDGER, Harness, harness, request
 
 KEY = b"k" * 32

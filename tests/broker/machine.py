@@ -14,11 +14,11 @@ from broker.settings import AccessSettings, BrokerLimits, BrokerSettings, Gatewa
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.object_store import ObjectStore
-from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls, TlsSettings
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
+from serverlib.runtime.object_store import ObjectStore
+from serverlib.runtime.tcp import TcpNetwork
+from serverlib.runtime.tls import Tls, TlsSettings
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk

@@ -19,11 +19,11 @@ from magnetar import AuthenticationToken
 from magnetar.errors import AlreadyClosed
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.backups import BackupState, DeferredLedgers
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.zookeeper.store import ZooKeeperStore
+from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.access.guarded import KEY, SECRET, access

@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from ledger.backup.verification import Verification
-from magnetar.runtime.object_store import ObjectStoreError, StoreThrottled
 from metadata.backups import BackupState
+from serverlib.runtime.object_store import ObjectStoreError, StoreThrottled
 from tenants.policies import TopicPolicies
 from tests.broker.backing_up import backed_up, broker
 from tests.broker.offloading import filled

@@ -12,11 +12,11 @@ from ledger.backup.participant import CutStep
 from ledger.backup.repository import BackupRepository
 from ledger.backup.verification import Verification
 from magnetar.errors import ConnectionFailed
-from magnetar.runtime.object_store import ObjectNotFound, ObjectStoreError
 from metadata import paths
 from metadata.backups import BackupState
 from metadata.embedded.store import EmbeddedSession
 from metadata.topics import TopicRepository
+from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
 from tests.broker.test_backups import backlog, made, segments, target

@@ -10,9 +10,9 @@ from broker.api.requests import InitialPosition
 from ledger.backup.participant import CutRequest, CutStep
 from ledger.position import Position
 from magnetar.errors import ConnectionFailed, ResourceExists, ResourceInUse
-from magnetar.runtime.object_store import ObjectStoreError
 from metadata import paths
 from metadata.backups import BackupState, unfinished_restore
+from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers
 from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, until, world

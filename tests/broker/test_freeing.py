@@ -33,8 +33,8 @@ from broker.topic.topic import Topic
 from ledger.managed_log import ManagedLog
 from magnetar import AuthenticationToken
 from magnetar.errors import CorruptRecord, NotOwner
-from magnetar.runtime.cycles import breaking_cycles
 from metadata.brokers import AMQP, KAFKA, MQTT
+from serverlib.runtime.cycles import breaking_cycles
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.protocols.pulsar.cluster import running_cluster
 from tests.broker.topic.replication import clusters as replicated
@@ -63,10 +63,10 @@ async def assert_freed(watched: list[weakref.ref]) -> None:
 
 @pytest.fixture(autouse=True)
 def no_collector(monkeypatch):
-    monkeypatch.setattr("magnetar.runtime.cycles.MAX_DELAY_S", 0.02)
+    monkeypatch.setattr("serverlib.runtime.cycles.MAX_DELAY_S", 0.02)
     monkeypatch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.1)
     monkeypatch.setattr("broker.service.monitoring.history.INTERVAL_MS", 200)
-    monkeypatch.setattr("magnetar.runtime.cycles.CLOSES_PER_GROUP", 1)  # the hardest case
+    monkeypatch.setattr("serverlib.runtime.cycles.CLOSES_PER_GROUP", 1)  # the hardest case
     gc.collect(0)
     gc.disable()
     logging.disable()  # pytest would keep the errors that are logged

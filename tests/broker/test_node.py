@@ -11,7 +11,7 @@ from broker.settings import BrokerSettings
 from magnetar import Client, InitialPosition
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
+from serverlib.runtime.tcp import TcpNetwork
 from tests.broker.machine import ANY_PORT, machine
 
 

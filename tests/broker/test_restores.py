@@ -12,11 +12,11 @@ from ledger.backup.mirror import Mirror
 from ledger.backup.restore import Restore
 from ledger.wire import Status
 from magnetar.errors import NotEnoughBookies, ResourceExists, ResourceInUse, ResourceNotFound
-from magnetar.runtime.object_store import ObjectStoreError
 from metadata import paths
 from metadata.backups import unfinished_restore
 from metadata.ledgers import LedgerState
 from metadata.tenants import NamespaceRecord, encode_namespace
+from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
 from tests.broker.test_backups import backlog, made, segments, target

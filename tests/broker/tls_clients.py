@@ -11,7 +11,7 @@ import aiohttp
 from broker.api.requests import SYSTEM
 from broker.node import BrokerNode
 from magnetar import Client
-from magnetar.runtime.tls import TlsSettings, client_context
+from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import client_arguments
 
 

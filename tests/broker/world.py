@@ -36,7 +36,6 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.object_store import ObjectStore
 from magnetar.topic import TopicName
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import initialize_cluster
@@ -44,6 +43,7 @@ from metadata.embedded.store import EmbeddedSession
 from metadata.ledgers import LedgerRepository
 from metadata.pausable import PausableStore
 from metadata.topics import TopicRepository
+from serverlib.runtime.object_store import ObjectStore
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 from tests.broker.memory_forwarder import MemoryForwarder

@@ -7,7 +7,7 @@ import weakref
 
 import pytest
 
-from magnetar.runtime import cycles
+from serverlib.runtime import cycles
 
 
 class Closed:

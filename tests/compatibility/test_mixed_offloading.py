@@ -15,10 +15,10 @@ from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata import paths
 from metadata.open import open_store
 from metadata.store import child_names
+from serverlib.runtime.tcp import TcpNetwork
 from tests.broker.peers.sites import eventually
 from tests.chaos.traffic import read_log
 from tests.compatibility.test_mixed_sites import NAMESPACE, join

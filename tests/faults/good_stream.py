@@ -16,11 +16,11 @@ from magnetar import Client, InitialPosition
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from magnetar.sending.producer import Producer
 from metadata.cluster import initialize_cluster, read_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.served.client import MetadataServer
+from serverlib.runtime.tcp import TcpNetwork
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from magnetar.cli.app import main
-from magnetar.runtime.file_disk import FileDisk
+from serverlib.runtime.file_disk import FileDisk
 
 LIMIT_S = 60
 NOBODY = "served://127.0.0.1:1"

@@ -31,11 +31,11 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.cluster import ClusterKeys
 from metadata.served.client import ServedStore
+from serverlib.runtime.tcp import TcpNetwork
 from tests.faults.good_stream import BOOKIE, Nodes, undisturbed
 
 TIMEOUT_S = 30.0

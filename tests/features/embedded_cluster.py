@@ -17,11 +17,11 @@ from demo.owner import owner_address
 from demo.ports import LOOPBACK, free_port
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.runtime.file_disk import FileDisk
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
+from serverlib.runtime.file_disk import FileDisk
+from serverlib.runtime.tcp import TcpNetwork
 from tenants.policies import TopicPolicies
 from tests.metadata.backups import copy_of, restored
 

@@ -11,12 +11,12 @@ from ledger.driver import LedgerStore
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRepository
+from serverlib.runtime.tcp import TcpNetwork
 
 ENTRIES, BYTES = 1_000, 4 << 20
 

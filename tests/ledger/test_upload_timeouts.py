@@ -8,7 +8,7 @@ import pytest
 
 from ledger.offload.layout import ObjectBuilder
 from ledger.offload.transfer import LedgerObject
-from magnetar.runtime.object_store import MAX_PARTS, ObjectStoreError, upload_part_bytes
+from serverlib.runtime.object_store import MAX_PARTS, ObjectStoreError, upload_part_bytes
 from tests.memory_objects import MemoryObjects
 
 MIB = 1 << 20

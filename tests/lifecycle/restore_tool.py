@@ -13,11 +13,11 @@ from ledger.offload.limits import OffloadLimits
 from ledger.offload.store import OffloadStore
 from ledger.quorum import Quorums
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
+from serverlib.runtime.tcp import TcpNetwork
 from tests.memory_objects import MemoryObjects
 
 

@@ -34,7 +34,6 @@ from magnetar.enums import AccessControlMode
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from magnetar.tokens import Key
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
@@ -42,6 +41,7 @@ from metadata.offloads import ObjectStoreRepository
 from metadata.restorations import Restorations
 from metadata.topics import all_topics
 from metadata.tree import Node
+from serverlib.runtime.tcp import TcpNetwork
 from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk

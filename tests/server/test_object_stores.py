@@ -14,12 +14,12 @@ from ledger.offloaded_ledgers import OffloadedLedgers
 from magnetar import Client, MessageId
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
-from magnetar.runtime import s3_store
 from magnetar.runtime.network import Address
-from magnetar.runtime.object_store import ObjectStoreError, put_bytes
-from magnetar.runtime.s3_keys import S3Keys, key_source, read_keys
 from server.object_stores import ObjectStores
 from server.parts import Standalone, serve_standalone
+from serverlib.runtime import s3_store
+from serverlib.runtime.object_store import ObjectStoreError, put_bytes
+from serverlib.runtime.s3_keys import S3Keys, key_source, read_keys
 from tests.s3_server import serving
 from tests.server.standalone import standalone
 

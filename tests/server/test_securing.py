@@ -19,10 +19,10 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
-from magnetar.runtime.tls import TlsSettings, client_context
 from magnetar.sync import Client
 from magnetar.tokens import Key
 from metadata.credentials import Login
+from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import Authority, options
 from tests.chaos.traffic import Traffic, read_log
 from tests.programs import needs

@@ -21,7 +21,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.network import is_loopback
 from magnetar.runtime.small_files import text_of
-from magnetar.runtime.tls import TlsSettings, client_context
+from serverlib.runtime.tls import TlsSettings, client_context
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pyasn1's old names
     import ldap3

@@ -20,8 +20,8 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.openid import Throttle, discover, fetch, secure_url
-from magnetar.runtime.tls import TlsSettings, client_context
 from magnetar.tokens import Key, Verifier, WrongKey
+from serverlib.runtime.tls import TlsSettings, client_context
 
 PAUSE_S: Final = 1.0
 """The minimum time between two downloads of the issuer's keys.

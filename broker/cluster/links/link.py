@@ -25,9 +25,9 @@ from magnetar.errors import (
 )
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.broker_pb2 import Error
 from magnetar.wire.errors import to_exception
+from serverlib.runtime.cycles import free_when_unused
 
 PING_S: Final = 2.0
 MAX_MISSED_PINGS: Final = 3

@@ -12,8 +12,8 @@ from broker.api.requests import OnEnded
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.errors import to_error
+from serverlib.runtime.cycles import free_when_unused
 
 Respond = Callable[[Response], None]
 Later = Coroutine[object, object, Response]

@@ -22,8 +22,8 @@ from magnetar.errors import (
     NotSupported,
     OperationTimeout,
 )
-from magnetar.runtime.cycles import free_when_unused
 from metadata.brokers import BrokerRegistration
+from serverlib.runtime.cycles import free_when_unused
 
 MANY_LOADS: Final = 24
 MANY_LOADS_LINGER_S: Final = 3.0

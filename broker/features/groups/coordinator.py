@@ -57,9 +57,9 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.levels import CONVERTED_GROUPS, REPLICATED_GROUPS
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 MAX_NAME_BYTES: Final = 1_024

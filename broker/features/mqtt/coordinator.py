@@ -31,8 +31,8 @@ from broker.topic.on_done import OnDone, done
 from ledger.offload.waiting import ColdReads, StillLoading, StoreUnavailable
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from metadata.levels import MQTT_FLEETS
+from serverlib.runtime.cycles import free_when_unused
 
 RETRY_S: Final = 1.0
 HAND_OFF_TIMEOUT_S: Final = 2.0

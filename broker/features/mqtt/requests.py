@@ -27,8 +27,8 @@ from magnetar.mqtt_filters import (
     is_topic,
     split_grant_topic,
 )
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 
 SUBSCRIPTION = "mqtt"
 """The subscription name that a grant's prefix has to allow."""

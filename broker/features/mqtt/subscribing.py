@@ -19,7 +19,7 @@ from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.system_topics import SystemTopics
 from magnetar.abridge import quoted
 from magnetar.mqtt_filters import SHARE_PREFIX, without_share
-from magnetar.runtime.log_throttle import LogThrottle
+from serverlib.runtime.log_throttle import LogThrottle
 
 ALWAYS: Final = 0
 IF_NEW: Final = 1

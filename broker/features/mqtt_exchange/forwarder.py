@@ -31,8 +31,8 @@ from magnetar.errors import (
 )
 from magnetar.mqtt_filters import JOINED_EXCHANGE
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 
 READ_BYTES: Final = 64 << 10
 FINISH_POLL_S: Final = 0.002

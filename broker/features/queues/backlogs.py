@@ -18,8 +18,8 @@ from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.values import Queue
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 
 ROUND_BYTES: Final = 1 << 20
 MAX_WAITING_BYTES: Final = 16 << 20

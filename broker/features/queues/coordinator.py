@@ -43,9 +43,9 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.levels import MQTT_EXCHANGE
+from serverlib.runtime.cycles import free_when_unused
 
 TICK_S: Final = 1.0
 CHECK_INTERVAL_S: Final = 60.0

@@ -26,8 +26,8 @@ from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 
 MIN_PAUSE_S: Final = 0.03
 """The time between two scans for expired messages, so that a busy queue expires them in batches."""

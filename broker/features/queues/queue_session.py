@@ -33,9 +33,9 @@ from magnetar.errors import (
     ResourceInUse,
 )
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from serverlib.pending_futures import PendingFutures
+from serverlib.runtime.cycles import free_when_unused
 
 GETTER: Final = 0
 """The id of the consumer that serves `get`. It does not count as one of the queue's consumers."""

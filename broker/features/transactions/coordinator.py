@@ -36,8 +36,8 @@ from magnetar.errors import (
     TransactionError,
     TransactionNotFound,
 )
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 
 WAIT_S: Final = 3.0
 """How long a request waits for participants whose owners do not respond."""

@@ -39,7 +39,7 @@ from magnetar.errors import (
     TransactionAborted,
     TransactionConflict,
 )
-from magnetar.runtime.cycles import free_when_unused
+from serverlib.runtime.cycles import free_when_unused
 
 
 class ParticipantHost(Protocol):

@@ -17,9 +17,9 @@ from broker.features.transactions.api import Action, Step, StepResult
 from broker.features.transactions.feature import Transactions
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, OperationTimeout
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from serverlib.runtime.cycles import free_when_unused
 
 TIMEOUT_S: Final = 5.0
 """The time for a step at one topic. A coordinator's step, which includes others, has twice that."""

@@ -15,7 +15,7 @@ from broker.protocols.amqp.errors import Code, described
 from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.errors import InvalidArgument, MagnetarError
-from magnetar.runtime.cycles import free_when_unused
+from serverlib.runtime.cycles import free_when_unused
 
 
 class Channel:

@@ -26,8 +26,8 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, ReadBuffer
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 
 MAX_LOGIN_FRAME_BYTES: Final = 32 << 10
 FRAMES_PER_TURN: Final = 768

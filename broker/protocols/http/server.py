@@ -32,11 +32,11 @@ from broker.topic.state.subscription_name import group_of
 from magnetar import request_id
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
-from magnetar.runtime.tls import Tls
 from metadata.brokers import HTTP
 from metadata.cluster import ClusterKeys
 from serverlib.http_server import admin_runner, open_admin_port
 from serverlib.operator_pages import add_operator_pages
+from serverlib.runtime.tls import Tls
 
 
 class BrokerHttp:

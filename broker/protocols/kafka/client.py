@@ -28,8 +28,8 @@ from magnetar.abridge import quoted
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
+from serverlib.runtime.cycles import free_when_unused
 from tenants.acl_index import DESCRIBE
 
 MAX_NAME_CHARACTERS: Final = 240

@@ -65,9 +65,9 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import KAFKA
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 
 MAX_LOGIN_FRAME_BYTES: Final = 64 << 10
 SMALL_REQUEST_BYTES: Final = 64 << 10

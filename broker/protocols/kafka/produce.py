@@ -50,7 +50,7 @@ from magnetar.errors import (
     TransactionAborted,
 )
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.log_throttle import LogThrottle
+from serverlib.runtime.log_throttle import LogThrottle
 
 NAME_PREFIX: Final = "~kafka-"
 MAX_HOLD_S: Final = 2.0

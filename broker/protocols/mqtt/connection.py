@@ -35,9 +35,9 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.mqtt_filters import without_share
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
 from metadata.brokers import MQTT
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_CONNECT_BYTES: Final = 160 << 10

@@ -24,7 +24,7 @@ from broker.protocols.pulsar.transactions import Transactions
 from broker.protocols.tcp_port import OpenConnection, certificate_of
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
-from magnetar.runtime.cycles import free_when_unused
+from serverlib.runtime.cycles import free_when_unused
 
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12

@@ -59,8 +59,8 @@ from magnetar.errors import (
     TransactionAborted,
     TransactionConflict,
 )
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 
 MAX_PERMITS: Final = 1 << 31
 MAX_SEEKS: Final = 10_000

@@ -45,10 +45,10 @@ from magnetar.errors import (
     TopicTerminated,
     TransactionAborted,
 )
-from magnetar.runtime.cycles import free_when_unused
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.topic import TopicName
 from metadata.levels import EXTENDED_ENTRIES
+from serverlib.runtime.cycles import free_when_unused
+from serverlib.runtime.log_throttle import LogThrottle
 
 GENERATED_PREFIX: Final = "~pulsar-"
 """A client uses one generated name for all partitions, so a name must be unique in the cluster."""

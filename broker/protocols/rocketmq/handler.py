@@ -13,10 +13,10 @@ from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.protocols.rocketmq.check_back import CheckBack
 from broker.protocols.rocketmq.service import Service
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import cannot_listen
-from magnetar.runtime.tls import Tls
 from magnetar.wire.options import SERVER_OPTIONS
 from metadata.brokers import ROCKETMQ
+from serverlib.runtime.ports import cannot_listen
+from serverlib.runtime.tls import Tls
 
 MAX_REQUEST_BYTES: Final = 16 << 20
 _OPTIONS: Final = dict(SERVER_OPTIONS) | {

@@ -20,10 +20,10 @@ from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument, TopicNotFound
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
 from metadata.levels import GROUP_POLICIES
+from serverlib.runtime.cycles import free_when_unused
 from tenants.group_policies import Order, order_of
 
 MAX_TOPICS: Final = 1_000

@@ -26,9 +26,9 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.memory.share import Account
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, LedgerClosed, MagnetarError, TopicMoved
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
+from serverlib.runtime.cycles import free_when_unused
 
 MAX_PERMITS = 1 << 31
 

@@ -19,11 +19,11 @@ from magnetar import request_id
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import Multiplexer, Substream
 from magnetar.wire.options import MAX_METADATA_BYTES
+from serverlib.runtime.cycles import free_when_unused
 
 MAX_UNREAD_BYTES: Final = 128 << 20
 """More than the open streams can queue. Only the replies of closed streams can exceed it."""

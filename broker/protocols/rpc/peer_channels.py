@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable
 import grpc
 
 from magnetar.links.trust import trusted_roots
-from magnetar.runtime.tls import Tls
 from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.brokers import BrokerRegistration, broker_at
+from serverlib.runtime.tls import Tls
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
 """A function that opens a channel to the broker with the given registered address."""

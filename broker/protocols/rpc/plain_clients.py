@@ -10,7 +10,7 @@ import grpc
 from broker.api.requests import Principal
 from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rpc.stream_writer import CALL_KINDS, Context
-from magnetar.runtime.tls import Tls
+from serverlib.runtime.tls import Tls
 
 
 class PlainClientLog(grpc.aio.ServerInterceptor):

@@ -24,7 +24,6 @@ from broker.topic.publishing.producer_session import ProducerSession
 from magnetar import request_id
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, TopicMoved
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_batches
@@ -32,6 +31,7 @@ from magnetar.wire.multiplex import Substream
 from magnetar.wire.options import received_bytes
 from magnetar.wire.schemas import schema_of
 from metadata.levels import entry_formats
+from serverlib.runtime.cycles import free_when_unused
 
 MAX_RECEIPTS_WAITING = 10_000
 """Above this many unsent receipts, the broker stops reading from the client."""

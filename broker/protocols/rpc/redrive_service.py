@@ -16,8 +16,8 @@ from broker.selector import parse_filter
 from broker.service.broker import Broker
 from magnetar.dead_letter import REDRIVE
 from magnetar.errors import InvalidFrame, MagnetarError
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
+from serverlib.runtime.cycles import free_when_unused
 
 PROGRESS_INTERVAL_MS = 10_000
 """Progress is sent at least this often, because proxies close idle streams."""

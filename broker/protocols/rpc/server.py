@@ -19,10 +19,10 @@ from broker.protocols.rpc.service import BrokerService
 from broker.protocols.rpc.standard_services import add_standard_services
 from broker.settings import BrokerSettings
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import cannot_listen
-from magnetar.runtime.tls import Tls
 from magnetar.wire.options import SERVER_OPTIONS
 from metadata.brokers import GRPC
+from serverlib.runtime.ports import cannot_listen
+from serverlib.runtime.tls import Tls
 
 
 class GrpcHandler:

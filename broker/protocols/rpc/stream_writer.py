@@ -8,8 +8,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire.multiplex import Substream
+from serverlib.runtime.cycles import free_when_unused
 
 Context = Any  # grpc.aio.ServicerContext[bytes, bytes], which the stubs cannot express
 CALL_KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")

@@ -58,9 +58,9 @@ from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.tls import TlsSettings
 from metadata.levels import MQTT_EXCHANGE, SUSPENDED_EXPIRY, TIMED_COMPACTION
 from metadata.store import MetadataStore
+from serverlib.runtime.tls import TlsSettings
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration

@@ -13,9 +13,9 @@ from broker.service.doctor.server_rules import not_checked
 from ledger.offload.failures import Failure
 from magnetar.admin.inspection_values import Finding
 from magnetar.errors import MetadataError
-from magnetar.runtime.object_store import ObjectStoreError
 from metadata.offloads import ObjectStoreRepository
 from metadata.store import MetadataStore
+from serverlib.runtime.object_store import ObjectStoreError
 
 STORE_TIMEOUT_S: Final = 1.5
 """Half of the time in which a broker must report its symptoms."""

@@ -29,8 +29,8 @@ from magnetar.errors import (
     MagnetarError,
     Unauthorized,
 )
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.unread import NO_UNREAD
+from serverlib.runtime.cycles import free_when_unused
 
 if TYPE_CHECKING:
     from broker.topic.dispatch.dispatcher import Dispatcher

@@ -46,9 +46,9 @@ from magnetar.errors import (
 )
 from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.sending.producer_core import paced_size
 from magnetar.topic import TopicName
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES
 
 MAX_PRODUCER_NAME_BYTES = 512

@@ -24,8 +24,8 @@ from ledger.spill_store import SpilledLedger, SpillStore
 from magnetar.errors import LedgerClosed, LedgerError, LedgerFenced, LedgerNotFound, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from metadata.topics import LedgerInfo, Owner, ScheduleRun, TopicRecord
+from serverlib.runtime.cycles import free_when_unused
 
 ENTRY_OVERHEAD_BYTES = 48
 """The memory that an entry uses besides its body, so that tiny entries count towards the limits."""

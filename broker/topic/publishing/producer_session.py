@@ -17,9 +17,9 @@ from magnetar import request_id
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryHeader
 from magnetar.errors import AlreadyClosed, MagnetarError
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)

@@ -34,12 +34,12 @@ from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
 from metadata.levels import REPLICATED_GROUPS, REPLICATED_VALUES
 from metadata.partitioned_topics import AnyTopicRecord
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 MAX_DISCARD_SERIES: Final = 1_000

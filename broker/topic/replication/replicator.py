@@ -45,8 +45,8 @@ from magnetar.errors import (
 )
 from magnetar.ids import EntryId
 from magnetar.links.backoff import Backoff
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import ReplicationStart
 
 SCAN_PAGE_MESSAGES: Final = 1_000

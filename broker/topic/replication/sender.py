@@ -25,9 +25,9 @@ from ledger.offload.waiting import short_wait
 from magnetar.entry import parse_header
 from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
+from serverlib.runtime.cycles import free_when_unused
 
 FRAME_ENTRIES: Final = 512
 FRAMES_IN_FLIGHT: Final = 256

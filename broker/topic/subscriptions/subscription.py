@@ -93,10 +93,10 @@ from magnetar.errors import (
     SubscriptionNotFound,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.runtime.cycles import free_when_unused
 from magnetar.topic import TopicName
 from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
+from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 _OF_A_QUEUE = SubscriptionKind.SHARED, SubscriptionSettings()

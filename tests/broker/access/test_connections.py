@@ -22,8 +22,8 @@ from magnetar import AuthenticationBasic, __version__
 from magnetar.admin.pages import PageRequest
 from magnetar.cli.app import app as cli
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, Unauthorized
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.wire import broker_pb2
+from serverlib.runtime.log_throttle import LogThrottle
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka

@@ -16,9 +16,9 @@ from magnetar import Client as AsyncClient
 from magnetar.admin.sync import Backups
 from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed, NotOwner
-from magnetar.runtime.folder_store import FolderStore
-from magnetar.runtime.object_store import ObjectStoreError
 from magnetar.sync import THREAD, Client
+from serverlib.runtime.folder_store import FolderStore
+from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import BACKUP_LIMITS, backed_up, ended
 from tests.broker.machine import machine
 from tests.memory_objects import flipped

@@ -13,11 +13,11 @@ from aiohttp import web
 import serverlib.http_server
 from magnetar import Client
 from magnetar.errors import NotSupported
-from magnetar.runtime import tcp
-from magnetar.runtime.log_throttle import MAX_KNOWN, LogThrottle
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from serverlib.http_server import open_admin_port
+from serverlib.runtime import tcp
+from serverlib.runtime.log_throttle import MAX_KNOWN, LogThrottle
+from serverlib.runtime.tcp import TcpNetwork
 from tests.client.memory_broker import MemoryCluster
 from tests.client.runtime.peer import Peer
 

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 
 from magnetar.errors import DiskFailure
-from magnetar.runtime import file_disk
 from magnetar.runtime.disk import DiskFull
-from magnetar.runtime.file_disk import FREE_STEP_BYTES, FileDisk
+from serverlib.runtime import file_disk
+from serverlib.runtime.file_disk import FREE_STEP_BYTES, FileDisk
 
 
 def descriptors_in(folder: Path) -> int:

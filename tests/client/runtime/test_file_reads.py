@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from magnetar.runtime import file_reads
-from magnetar.runtime.file_disk import FileDisk
+from serverlib.runtime import file_reads
+from serverlib.runtime.file_disk import FileDisk
 
 CONTENT = random.Random(1).randbytes(1 << 20)
 RANGES = [(offset, 500) for offset in range(0, 1_000_000, 5_000)]

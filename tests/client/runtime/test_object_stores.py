@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime import folder_store, s3_store
-from magnetar.runtime.folder_store import FolderStore
-from magnetar.runtime.object_store import (
+from serverlib.runtime import folder_store, s3_store
+from serverlib.runtime.folder_store import FolderStore
+from serverlib.runtime.object_store import (
     MAX_PARTS,
     MIN_PART_BYTES,
     ObjectNotFound,
@@ -26,8 +26,8 @@ from magnetar.runtime.object_store import (
     put_bytes,
     upload_part_bytes,
 )
-from magnetar.runtime.s3_keys import S3Keys
-from magnetar.runtime.s3_store import Bucket, S3Store
+from serverlib.runtime.s3_keys import S3Keys
+from serverlib.runtime.s3_store import Bucket, S3Store
 from tests.memory_objects import MemoryObjects
 from tests.s3_server import KEYS
 
@@ -367,8 +367,8 @@ async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_
 def test_a_process_exits_only_after_the_thread_that_delivered_a_result(s3):
     program = """if True:
         import asyncio, atexit, sys, threading, time
-        from magnetar.runtime import s3_store
-        from magnetar.runtime.s3_keys import S3Keys
+        from serverlib.runtime import s3_store
+        from serverlib.runtime.s3_keys import S3Keys
 
         class Loop(asyncio.SelectorEventLoop):
             def call_soon_threadsafe(self, *arguments, **keywords):
@@ -398,7 +398,7 @@ def test_a_process_exits_only_after_the_thread_that_delivered_a_result(s3):
 def test_a_process_exits_while_its_folder_hangs(tmp_path):
     program = """if True:
         import asyncio, os, pathlib
-        from magnetar.runtime.folder_store import FolderStore
+        from serverlib.runtime.folder_store import FolderStore
 
         async def main():
             os.mkfifo("hangs")

@@ -11,9 +11,9 @@ import pytest
 from aiohttp import web
 
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import cannot_listen
-from magnetar.runtime.tcp import TcpNetwork
 from serverlib.http_server import open_admin_port
+from serverlib.runtime.ports import cannot_listen
+from serverlib.runtime.tcp import TcpNetwork
 from tests.client.runtime.peer import Peer
 
 

@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed, InvalidArgument
-from magnetar.runtime import tls_server
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
-from magnetar.runtime.tls import Tls, TlsSettings
+from serverlib.runtime import tls_server
+from serverlib.runtime.tcp import TcpNetwork
+from serverlib.runtime.tls import Tls, TlsSettings
 from tests.certificates import Authority
 
 FRAME = b"secret " * 100_000

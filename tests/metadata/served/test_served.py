@@ -20,7 +20,6 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink, Network
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.cas import put_settled
 from metadata.embedded.store import EmbeddedStore
 from metadata.limits import MetadataLimits
@@ -43,6 +42,7 @@ from metadata.served.wire import (
     error_reply,
 )
 from metadata.store import Guard, SessionState
+from serverlib.runtime.tcp import TcpNetwork
 from tests.metadata.memory_network import MemoryNetwork
 from tests.metadata.waiting import TIMEOUT_S, Signal, States
 

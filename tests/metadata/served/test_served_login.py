@@ -11,11 +11,11 @@ import pytest
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
-from magnetar.runtime.tcp import TcpNetwork
 from metadata.credentials import Login, read_logins
 from metadata.embedded.store import EmbeddedStore
 from metadata.served.client import MetadataServer, ServedStore
 from metadata.served.login import LoginCheck
+from serverlib.runtime.tcp import TcpNetwork
 
 OLD, NEW = Login("old", "one secret"), Login("new", "another: secret")
 

@@ -14,11 +14,11 @@ from cryptography import x509
 
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tls import TlsSettings, client_context
 from metadata.credentials import Login, Subject, passwords_only, read_logins
 from metadata.store import SessionState
 from metadata.zookeeper.acls import restrict_all
 from metadata.zookeeper.store import ZooKeeperStore
+from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import Authority
 from tests.metadata.waiting import Signal, States
 from tests.zookeeper_server import ZooKeeperServer, running_zookeeper

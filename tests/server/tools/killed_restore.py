@@ -6,7 +6,7 @@ import sys
 from itertools import count
 
 from magnetar.cli.app import main
-from magnetar.runtime.folder_store import FolderStore
+from serverlib.runtime.folder_store import FolderStore
 
 if __name__ == "__main__":
     last, reads, get = int(sys.argv.pop(1)), count(1), FolderStore.get

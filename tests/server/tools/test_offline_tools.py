@@ -8,13 +8,13 @@ import pytest
 
 from magnetar.errors import AlreadyExists, DiskFailure, InvalidArgument, NotFound, ResourceInUse
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.file_disk import FileDisk
 from metadata import paths
 from metadata.cluster import initialize_cluster, read_cluster
 from metadata.embedded.store import EmbeddedStore
 from server.tools.export_file import read_export, write_export
 from server.tools.log_scan import scan_folder
 from server.tools.metadata_transfer import export_nodes, import_nodes
+from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import harness
 from tests.ledger.cluster import cluster
 

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from typing import Any
 
-from magnetar.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
+from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
 from tests.sim.loop import SimLoop
 from tests.sim.network import Host
 from tests.sim.trace import Trace

@@ -9,7 +9,7 @@ from broker.cluster.links.session import LinkSession
 from broker.features.mqtt.events_pb2 import Event, Events
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.state.journal import RemoteConnection
-from magnetar.runtime.cycles import free_when_unused
+from serverlib.runtime.cycles import free_when_unused
 
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator

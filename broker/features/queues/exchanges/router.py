@@ -38,7 +38,7 @@ from broker.features.queues.routing.values import (
 from broker.topic.memory.share import MemoryShare
 from broker.topic.on_done import OnDone, done
 from magnetar.errors import AlreadyClosed, BacklogQuotaExceeded, MagnetarError, TopicNotFound
-from magnetar.runtime.log_throttle import LogThrottle
+from serverlib.runtime.log_throttle import LogThrottle
 
 _STOPPING: Final = "the broker is stopping; use another one"
 

@@ -13,9 +13,9 @@ from broker.protocols.http.rest.route import Call, Route
 from magnetar.admin.topic_values import OffloadStats, TopicStats
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
-from magnetar.runtime.object_store import ObjectStore
-from magnetar.runtime.s3_store import S3Store
 from magnetar.topic import TopicName
+from serverlib.runtime.object_store import ObjectStore
+from serverlib.runtime.s3_store import S3Store
 
 OFFLOAD: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/offload"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.features.mqtt_exchange.forwarder import Forwarder
-from magnetar.runtime.cycles import breaking_cycles
+from serverlib.runtime.cycles import breaking_cycles
 from tests.broker.protocols.mqtt.test_exchange import short_leases, worker
 from tests.broker.test_freeing import TOPICS, assert_freed, no_collector, watch
 

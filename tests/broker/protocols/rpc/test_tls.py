@@ -22,7 +22,7 @@ from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.links.connection import Owner
 from magnetar.outgoing_message import OutgoingMessage
-from magnetar.runtime.tls import Tls, TlsSettings
+from serverlib.runtime.tls import Tls, TlsSettings
 from tests.broker.machine import Machine, machine
 from tests.broker.tls_clients import client, get, topic_of
 from tests.certificates import Authority

@@ -14,9 +14,9 @@ from broker.topic.replication.replica import Replica
 from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tls import TlsSettings
 from metadata.cached import CachedStore
 from metadata.levels import LEVEL
+from serverlib.runtime.tls import TlsSettings
 from tests.broker.peers.sites import eventually, sites
 from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
 from tests.broker.topic.replication.test_seeks import consume

@@ -9,10 +9,10 @@ import pytest
 from broker.api.requests import InitialPosition
 from ledger.position import BEFORE_FIRST
 from magnetar.errors import EntryUnknown, LedgerNotFound, NotSupported
-from magnetar.runtime.folder_store import FolderStore
-from magnetar.runtime.object_store import ObjectStoreError, put_bytes
 from metadata import paths
 from metadata.restorations import Restorations
+from serverlib.runtime.folder_store import FolderStore
+from serverlib.runtime.object_store import ObjectStoreError, put_bytes
 from tenants.policies import TopicPolicies
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers, with_store
 from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, until, world

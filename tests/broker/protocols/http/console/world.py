@@ -27,9 +27,9 @@ from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy
 from magnetar.errors import NotOwner
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.tcp import TcpNetwork
 from magnetar.topic import TopicName
 from magnetar.users import hash_of
+from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.machine import machine

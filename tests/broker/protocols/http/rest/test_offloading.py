@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from magnetar.runtime.s3_keys import S3Keys
-from magnetar.runtime.s3_store import Bucket, S3Store
+from serverlib.runtime.s3_keys import S3Keys
+from serverlib.runtime.s3_store import Bucket, S3Store
 from tests.broker.tiers import ORDERS, tiers
 
 SPACE, TOPIC = "namespaces/shop/sales", "persistent/shop/sales/orders"

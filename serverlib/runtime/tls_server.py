@@ -14,9 +14,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Address
-from magnetar.runtime.ports import Sockets, open_sockets
+from serverlib.runtime.log_throttle import LogThrottle
+from serverlib.runtime.ports import Sockets, open_sockets
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024

@@ -22,11 +22,11 @@ from functools import partial
 from typing import Final, cast
 
 from magnetar.errors import ConnectionFailed
-from magnetar.runtime.log_throttle import LogThrottle
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
-from magnetar.runtime.ports import BACKLOG, EVERY_INTERFACE, cannot_listen, open_every_interface
-from magnetar.runtime.tls import Tls, explain
-from magnetar.runtime.tls_server import TlsServer
+from serverlib.runtime.log_throttle import LogThrottle
+from serverlib.runtime.ports import BACKLOG, EVERY_INTERFACE, cannot_listen, open_every_interface
+from serverlib.runtime.tls import Tls, explain
+from serverlib.runtime.tls_server import TlsServer
 
 MAX_FRAME_BYTES: Final = 64 << 20
 """The default size limit for frames in both directions."""
