@@ -57,6 +57,8 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
 
         async def is_replicated() -> bool:
             try:
+                # No link reaches a partition that the active site has already removed.
+                await world.standby.remove_drained(full(subscription.topic))
                 names = await world.standby.admin.subscriptions.list(full(subscription.topic))
             except TopicNotFound:  # replication has only just begun
                 return False
