@@ -13,7 +13,7 @@ from kazoo.protocol.serialization import GetData
 from broker.settings import BrokerLimits
 from metadata.cluster import initialize_cluster
 from metadata.zookeeper.store import ZooKeeperStore
-from tests.features.cluster import client_of
+from tests.features.cluster import client_of, eventually
 from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster, Options
 
 TOPICS = 40
@@ -69,6 +69,17 @@ async def test_the_requests_per_topic(zookeeper, tmp_path, monkeypatch):
             return send(request, result)
 
         kazoo._call = counting
+
+        # Until the owner is gone, each retry of a lookup would read the topic's record again.
+        broker = cluster.brokers[successor].broker
+        lookup = broker.lookup
+
+        async def lookup_once_the_owner_is_gone(*arguments, **options):
+            await eventually(lambda: len(broker.directory.all()) == 1)
+            return await lookup(*arguments, **options)
+
+        await eventually(lambda: len(broker.directory.all()) == 2)
+        monkeypatch.setattr(broker, "lookup", lookup_once_the_owner_is_gone)
 
         await cluster.kill(owner)
         await asyncio.gather(*(one.send(b"again") for one in producers))
