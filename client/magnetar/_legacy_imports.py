@@ -6,7 +6,8 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec, module_from_spec
 from types import ModuleType
 from typing import Final
 
@@ -69,6 +70,21 @@ _RENAMED: Final = {
     "magnetar.key_lanes": "magnetar.handlers.key_queues",
     "magnetar.handlers.key_lanes": "magnetar.handlers.key_queues",
 }
+_IN_SERVERLIB: Final = {
+    f"magnetar.runtime.{module}": f"serverlib.runtime.{module}"
+    for module in (
+        "file_disk",
+        "folder_store",
+        "log_throttle",
+        "object_store",
+        "ports",
+        "s3_keys",
+        "s3_store",
+        "tcp",
+        "tls",
+        "tls_server",
+    )
+}
 _NEW_PATHS: Final = _RENAMED | {
     ".".join(["magnetar", *package.split(".")[:-1], module]): f"magnetar.{package}.{module}"
     for package, modules in _PACKAGES.items()
@@ -97,8 +113,22 @@ class _LegacyFinder(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if name in _IN_SERVERLIB:
+            _load_serverlib()
+            return ModuleSpec(name, _AliasLoader(_IN_SERVERLIB[name]))
         new_path = _NEW_PATHS.get(name)
         return None if new_path is None else ModuleSpec(name, _AliasLoader(new_path))
+
+
+def _load_serverlib() -> None:
+    """Import `serverlib` without putting the other server packages on an application's path."""
+    from magnetar.cli.server_packages import FOLDER
+
+    if find_spec("serverlib") is None:
+        spec = PathFinder.find_spec("serverlib", [str(FOLDER)])
+        assert spec is not None and spec.loader is not None
+        sys.modules["serverlib"] = module_from_spec(spec)
+        spec.loader.exec_module(sys.modules["serverlib"])
 
 
 def install_legacy_imports() -> None:

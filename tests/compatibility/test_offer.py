@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import importlib
 import json
+import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from typing import Any
 
@@ -234,3 +236,24 @@ def test_metrics(release: Path, cluster_metrics: dict[str, list[str]]):
     then = offered(release, "metrics")
 
     assert {name: cluster_metrics.get(name) for name in then} == then
+
+
+def test_an_application_still_imports_what_moved_to_the_servers(tmp_path):
+    client = str(Path(__file__).resolve().parents[2] / "client")
+    libraries = sysconfig.get_path("purelib")
+    program = f"""
+import importlib.util, sys
+sys.path += [{client!r}, {libraries!r}]
+assert importlib.util.find_spec("serverlib") is None
+from magnetar.runtime.tcp import TcpNetwork
+from magnetar.runtime import file_disk, folder_store, log_throttle, object_store, ports
+from magnetar.runtime import s3_keys, s3_store, tls, tls_server
+assert folder_store.ObjectNotFound is object_store.ObjectNotFound
+assert importlib.util.find_spec("broker") is None
+"""
+
+    done = subprocess.run(
+        [sys.executable, "-I", "-S", "-c", program], cwd=tmp_path, capture_output=True, text=True
+    )
+
+    assert done.returncode == 0, done.stderr
